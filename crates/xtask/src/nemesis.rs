@@ -60,21 +60,15 @@ struct Options {
 impl Options {
     fn parse(words: &[&str]) -> Result<Options> {
         let out = crate::target()?.join("nemesis");
-        let (length, faults) = (Duration::from_secs(120), Vec::new());
         let mut options = Options {
-            length,
-            faults,
+            length: Duration::from_secs(120),
+            faults: Vec::new(),
             seed: None,
             out,
             programs: None,
             from: None,
         };
-        let parse_faults = |list: &str| {
-            list.split(',')
-                .map(Fault::parse)
-                .collect::<Result<Vec<_>>>()
-                .map(|it| it.concat())
-        };
+
         for pair in words.chunks(2) {
             let &[flag, value] = pair else {
                 return Err(format!("{} needs a value", pair[0]));
@@ -97,6 +91,7 @@ impl Options {
                 _ => return Err(format!("unknown option {flag}")),
             }
         }
+
         let is_switch = |fault: &Fault| fault.kind == Kind::Switch;
         match (&options.from, options.faults.is_empty()) {
             (Some(_), true) => options.faults = parse_faults(FAULTS_OF_SWITCHES)?,
@@ -112,6 +107,11 @@ impl Options {
     }
 }
 
+fn parse_faults(list: &str) -> Result<Vec<Fault>> {
+    let groups: Result<Vec<_>> = list.split(',').map(Fault::parse).collect();
+    Ok(groups?.concat())
+}
+
 /// Runs `cargo xtask nemesis-inside` with these options in a mount namespace of its own, which contains the networks and
 /// disks of the cluster. The kernel removes them when the run ends or is killed.
 pub(crate) fn nemesis(options: &[&str]) -> Result {
@@ -124,6 +124,7 @@ pub(crate) fn nemesis(options: &[&str]) -> Result {
     };
     // An interrupted run leaves its directory behind.
     remove_dir()?;
+
     let xtask = crate::own_path()?;
     let status = Command::new("unshare")
         .arg("--mount")
@@ -148,6 +149,7 @@ pub(crate) fn run_inside(words: &[&str]) -> Result {
             test::programs()?
         }
     };
+
     let seed = options.seed.unwrap_or_else(|| fastrand::u32(..).into());
     std::fs::create_dir_all(&options.out)
         .map_err(|error| format!("cannot create {}: {error}", options.out.display()))?;
@@ -155,13 +157,17 @@ pub(crate) fn run_inside(words: &[&str]) -> Result {
         "Seed {seed}. The report will be in {}.",
         options.out.display()
     );
+
     let at = |name: &str| options.out.join(name);
     write(at("journal.txt"), "")?;
     let unexpected_ends = run_cluster(&options, seed, &programs)?;
-    let (text, journal) = (read(at("history.txt"))?, read(at("journal.txt"))?);
+
+    let text = read(at("history.txt"))?;
+    let journal = read(at("journal.txt"))?;
     let history = LoadHistory::parse(&text, &journal)?;
     let mut errors = history.check();
     errors.extend(unexpected_ends);
+
     let report = report::report(&history, &errors, &describe_machine());
     write(at("report.md"), &report)?;
     write(at("throughput.svg"), plot::plot(&history))?;
@@ -189,7 +195,9 @@ fn run_cluster(options: &Options, seed: u64, programs: &Path) -> Result<Vec<Stri
         .as_ref()
         .map_or(programs.join("zg"), |builds| builds.0[0].clone());
     let mut machines = Machines::start(programs, &first)?;
-    let (journal, mut starts_before_restore) = (options.out.join("journal.txt"), None);
+
+    let journal = options.out.join("journal.txt");
+    let mut starts_before_restore = None;
     let result = Load::start(programs, &options.out).and_then(|mut load| {
         let backup = inject_faults(options, seed, &mut machines, &mut load, builds.as_mut())?;
         load.finish()?;
@@ -199,6 +207,7 @@ fn run_cluster(options: &Options, seed: u64, programs: &Path) -> Result<Vec<Stri
         starts_before_restore = Some(read(&journal)?);
         backup.restore(&mut machines, &builds.0[0])
     });
+
     machines.copy_logs(&options.out);
     let errors = [result?, machines.stop()?].concat();
     // The chunks that had not ended at the backup have run again after the restore, as they must.
@@ -233,6 +242,7 @@ fn inject_faults(
     } else {
         0
     };
+
     while begun.elapsed() < options.length || switches_due > 0 {
         if plan.is_empty() {
             // No fault is repeated before all have been injected.
@@ -255,6 +265,7 @@ fn inject_faults(
             fault.name()
         );
     }
+
     machines.wait_until_complete()?;
     std::thread::sleep(QUIET);
     machines.wait_until_complete().map(|()| backup)
@@ -310,9 +321,11 @@ fn inject(
             .expect("the options were checked")
             .switch(machines, random)?,
     }
+
     if ![Kind::Kill, Kind::Switch].contains(&fault.kind) {
         std::thread::sleep(Duration::from_millis(random.u64(FAULT_MS)));
     }
+
     match fault.kind {
         Kind::Kill | Kind::Switch => {}
         Kind::Pause => machines.signal(&targets, "CONT")?,

@@ -135,7 +135,6 @@ impl<'a> LoadHistory<'a> {
     }
 
     fn parse_line(&mut self, line: &'a str) -> Option<()> {
-        let number = |word: &str| word.parse::<u64>().ok();
         let words: Vec<&str> = line.splitn(7, ' ').collect();
         match words[..] {
             ["node", node, name] => _ = self.nodes.insert(name, node),
@@ -152,6 +151,7 @@ impl<'a> LoadHistory<'a> {
                     ended: u64::MAX,
                 });
             }
+
             ["put", _begun, _ended, file] => _ = self.files.insert(file),
             ["get", _begun, _ended, file, _, ..] => {
                 self.reads.push((file, line.splitn(5, ' ').nth(4)?))
@@ -160,17 +160,17 @@ impl<'a> LoadHistory<'a> {
             ["failed", _begun, _ended, verb, job, code, ..] => {
                 self.failures.push(FailedRequest { verb, job, code })
             }
+
             [verb @ ("count" | "pay"), begun, ended, amount, outcome] => {
-                let (begun, ended, amount) = (number(begun)?, number(ended)?, number(amount)?);
                 let commands = if verb == "pay" {
                     &mut self.payments
                 } else {
                     &mut self.records
                 };
                 commands.push(LedgerCall {
-                    begun,
-                    ended,
-                    amount,
+                    begun: number(begun)?,
+                    ended: number(ended)?,
+                    amount: number(amount)?,
                     outcome,
                 });
             }
@@ -181,6 +181,7 @@ impl<'a> LoadHistory<'a> {
                     paid: number(paid)?,
                 };
             }
+
             ["end", job, job_number, chunks, results] => {
                 let end = FinalJob {
                     number: number(job_number)?,
@@ -198,18 +199,12 @@ impl<'a> LoadHistory<'a> {
                 job,
                 reply,
             ] => {
-                let (begun, ended, term, index) = (
-                    number(begun)?,
-                    number(ended)?,
-                    number(term)?,
-                    number(index)?,
-                );
                 self.answers.push(LoadAnswer {
                     verb,
-                    begun,
-                    ended,
-                    term,
-                    index,
+                    begun: number(begun)?,
+                    ended: number(ended)?,
+                    term: number(term)?,
+                    index: number(index)?,
                     job,
                     reply,
                 });
@@ -565,6 +560,10 @@ fn excuses(fault: &Injection, start: &Start, history: &LoadHistory) -> bool {
         .any(|name| history.nodes.get(name) == Some(&start.node));
     let from = fault.begun.saturating_sub(LOST_RESULTS_US);
     has_hit && (from..fault.ended.saturating_add(OBSOLETE_RUNS_US)).contains(&start.at)
+}
+
+fn number(word: &str) -> Option<u64> {
+    word.parse().ok()
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 
 use super::fault::Kind;
 use super::history::LoadHistory;
-use std::fmt::Write;
 
 const WIDTH: f64 = 1200.0;
 const HEIGHT: f64 = 360.0;
@@ -13,92 +12,113 @@ const TOP: f64 = 15.0;
 const BOTTOM: f64 = 75.0;
 /// The curve has one value for each interval of this length.
 const BIN_US: u64 = 250_000;
+const BINS_PER_SECOND: f64 = 1e6 / BIN_US as f64;
+
+/// The ends of both axes.
+struct Scale {
+    seconds: f64,
+    rate_max: f64,
+}
+
+impl Scale {
+    fn x(&self, second: f64) -> f64 {
+        LEFT + second / self.seconds * (WIDTH - LEFT - RIGHT)
+    }
+
+    fn y(&self, rate: f64) -> f64 {
+        HEIGHT - BOTTOM - rate / self.rate_max * (HEIGHT - TOP - BOTTOM)
+    }
+}
 
 pub(super) fn plot(history: &LoadHistory) -> String {
     let (begun, ended) = history.span();
-    let bins = ((ended.saturating_sub(begun)) / BIN_US + 1) as usize;
-    let mut counts = vec![0_u64; bins];
+    let bins = (ended.saturating_sub(begun) / BIN_US + 1) as usize;
+    let mut rates = vec![0.0; bins];
     for submit in history.submits() {
-        counts[((submit.ended - begun) / BIN_US) as usize] += 1;
+        rates[((submit.ended - begun) / BIN_US) as usize] += BINS_PER_SECOND;
     }
-    let per_second = 1e6 / BIN_US as f64;
-    let highest = round_up(
-        counts
-            .iter()
-            .max()
-            .map_or(1.0, |count| *count as f64 * per_second)
-            .max(1.0),
-    );
-    let seconds = bins as f64 / per_second;
-    let x = |second: f64| LEFT + second / seconds * (WIDTH - LEFT - RIGHT);
-    let y = |rate: f64| HEIGHT - BOTTOM - rate / highest * (HEIGHT - TOP - BOTTOM);
+
+    let scale = Scale {
+        seconds: bins as f64 / BINS_PER_SECOND,
+        rate_max: round_up(rates.iter().copied().fold(1.0, f64::max)),
+    };
 
     let mut svg = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" font-family=\"sans-serif\" \
-         font-size=\"12\">\n<rect width=\"{WIDTH}\" height=\"{HEIGHT}\" fill=\"white\"/>\n"
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" \
+         font-family=\"sans-serif\" font-size=\"12\">\n\
+         <rect width=\"{WIDTH}\" height=\"{HEIGHT}\" fill=\"white\"/>\n"
     );
-    let mut add =
-        |element: String| writeln!(svg, "{element}").expect("writing to a String never fails");
-    for step in 0..=4 {
-        let rate = highest * f64::from(step) / 4.0;
-        let (left, right, y) = (LEFT, WIDTH - RIGHT, y(rate));
-        add(format!(
-            "<path d=\"M{left} {y:.1}H{right}\" stroke=\"#ddd\"/>"
-        ));
-        add(format!(
-            "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{rate:.0}</text>",
-            LEFT - 6.0,
-            y + 4.0
-        ));
-    }
-    let step = round_up(seconds / 12.0);
-    for tick in 0..=(seconds / step) as usize {
-        let second = tick as f64 * step;
-        add(format!(
-            "<text x=\"{:.1}\" y=\"{}\" text-anchor=\"middle\">{second} s</text>",
-            x(second),
-            HEIGHT - BOTTOM + 17.0
-        ));
-    }
-    for injection in &history.faults {
-        let (color, height) = (color(injection.fault.kind), HEIGHT - TOP - BOTTOM);
-        let [from, to] = [injection.begun, injection.ended.min(ended)]
-            .map(|at| x(at.saturating_sub(begun) as f64 / 1e6));
-        let width = (to - from).max(1.5);
-        add(format!(
-            "<rect x=\"{from:.1}\" y=\"{TOP}\" width=\"{width:.1}\" height=\"{height}\" fill=\"{color}\" opacity=\"0.5\"/>"
-        ));
-    }
-    let mut curve = String::new();
-    for (bin, count) in counts.iter().enumerate() {
-        let (from, to) = (x(bin as f64 / per_second), x((bin + 1) as f64 / per_second));
-        let (verb, y) = (
-            if bin == 0 { 'M' } else { 'L' },
-            y(*count as f64 * per_second),
-        );
-        write!(curve, "{verb}{from:.1} {y:.1}H{to:.1}").expect("writing to a String never fails");
-    }
-    add(format!(
-        "<path d=\"{curve}\" fill=\"none\" stroke=\"#222\"/>"
-    ));
-    add(format!(
-        "<text x=\"{LEFT}\" y=\"{}\">acknowledged jobs per second, and faults:</text>",
-        HEIGHT - 50.0
-    ));
-    for (place, kind) in Kind::ALL.into_iter().enumerate() {
-        let (x, y) = (LEFT + place as f64 * 232.0, HEIGHT - 16.0);
-        add(format!(
-            "<path d=\"M{x} {:.1}h18\" stroke=\"{}\" stroke-width=\"6\"/>",
-            y - 4.0,
-            color(kind)
-        ));
-        add(format!(
-            "<text x=\"{}\" y=\"{y}\">{}</text>",
-            x + 24.0,
-            kind.name()
-        ));
-    }
+    svg += &axes(&scale);
+    svg += &faults(history, &scale);
+    svg += &curve(&rates, &scale);
+    svg += &legend();
     svg + "</svg>\n"
+}
+
+fn axes(scale: &Scale) -> String {
+    let mut svg = String::new();
+    for step in 0..=4 {
+        let rate = scale.rate_max * f64::from(step) / 4.0;
+        let y = scale.y(rate);
+        let right = WIDTH - RIGHT;
+        svg += &format!("<path d=\"M{LEFT} {y:.1}H{right}\" stroke=\"#ddd\"/>\n");
+        svg += &label(LEFT - 6.0, y + 4.0, "end", &format!("{rate:.0}"));
+    }
+
+    let step = round_up(scale.seconds / 12.0);
+    let y = HEIGHT - BOTTOM + 17.0;
+    for tick in 0..=(scale.seconds / step) as usize {
+        let second = tick as f64 * step;
+        svg += &label(scale.x(second), y, "middle", &format!("{second} s"));
+    }
+    svg
+}
+
+fn faults(history: &LoadHistory, scale: &Scale) -> String {
+    let (begun, ended) = history.span();
+    let height = HEIGHT - TOP - BOTTOM;
+
+    let mut svg = String::new();
+    for injection in &history.faults {
+        let [from, to] = [injection.begun, injection.ended.min(ended)]
+            .map(|at| scale.x(at.saturating_sub(begun) as f64 / 1e6));
+        let width = (to - from).max(1.5);
+        let color = color(injection.fault.kind);
+        svg += &format!(
+            "<rect x=\"{from:.1}\" y=\"{TOP}\" width=\"{width:.1}\" height=\"{height}\" \
+             fill=\"{color}\" opacity=\"0.5\"/>\n"
+        );
+    }
+    svg
+}
+
+fn curve(rates: &[f64], scale: &Scale) -> String {
+    let mut path = String::new();
+    for (bin, rate) in rates.iter().enumerate() {
+        let from = scale.x(bin as f64 / BINS_PER_SECOND);
+        let to = scale.x((bin + 1) as f64 / BINS_PER_SECOND);
+        let verb = if bin == 0 { 'M' } else { 'L' };
+        path += &format!("{verb}{from:.1} {:.1}H{to:.1}", scale.y(*rate));
+    }
+    format!("<path d=\"{path}\" fill=\"none\" stroke=\"#222\"/>\n")
+}
+
+fn legend() -> String {
+    let title = "acknowledged jobs per second, and faults:";
+    let mut svg = label(LEFT, HEIGHT - 50.0, "start", title);
+
+    let y = HEIGHT - 20.0;
+    for (place, kind) in Kind::ALL.into_iter().enumerate() {
+        let x = LEFT + place as f64 * (WIDTH - LEFT) / Kind::ALL.len() as f64;
+        let color = color(kind);
+        svg += &format!("<path d=\"M{x} {y}h18\" stroke=\"{color}\" stroke-width=\"6\"/>\n");
+        svg += &label(x + 24.0, y + 4.0, "start", kind.name());
+    }
+    svg
+}
+
+fn label(x: f64, y: f64, anchor: &str, text: &str) -> String {
+    format!("<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\">{text}</text>\n")
 }
 
 fn color(kind: Kind) -> &'static str {

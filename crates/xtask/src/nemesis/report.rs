@@ -2,7 +2,6 @@
 
 use super::fault::Fault;
 use super::history::{LoadHistory, Stall};
-use std::fmt::Write;
 
 /// Targets for the median and the longest stall after a fault. They apply only if `Fault::is_bounded`.
 const STALL_MEDIAN_MAX_US: u64 = 1_000_000;
@@ -14,47 +13,59 @@ pub(super) fn report(history: &LoadHistory, errors: &[String], machine: &str) ->
          |---|---|---|---|---|\n",
     );
     let stalls = history.stalls();
-    for fault in Fault::all() {
-        let sorted = |length: fn(&Stall) -> u64| {
-            let mut lengths: Vec<u64> = stalls
-                .iter()
-                .filter(|stall| stall.fault == fault)
-                .map(length)
-                .collect();
-            lengths.sort();
-            lengths
-        };
-        let (submits, starts) = (sorted(|stall| stall.submit), sorted(|stall| stall.start));
-        let (Some(submit_max), Some(start_max)) = (submits.last(), starts.last()) else {
-            continue;
-        };
-        let (submit, start) = (median(&submits), median(&starts));
-        let is_kept =
-            submit.max(start) < STALL_MEDIAN_MAX_US && submit_max.max(start_max) < &STALL_MAX_US;
-        let verdict = match (fault.is_bounded(), is_kept) {
-            (false, _) => "",
-            (true, true) => "met",
-            (true, false) => "**missed**",
-        };
-        let [submit, submit_max, start, start_max] = [submit, *submit_max, start, *start_max]
-            .map(|length| format!("{:.2} s", length as f64 / 1e6));
-        let (name, times) = (fault.name(), submits.len());
-        line(
-            &mut text,
-            format!(
-                "| {name} | {times} | {submit}, {submit_max} | {start}, {start_max} | {verdict} |"
-            ),
-        );
+    text.extend(Fault::all().filter_map(|fault| fault_row(fault, &stalls)));
+    text += "\nKills are instantaneous; all other faults lasted 1 to 10 s.\n";
+
+    text += "\n| load | |\n|---|---|\n";
+    for (name, value) in load_figures(history) {
+        text += &format!("| {name} | {value} |\n");
+    }
+    text += &format!("| violations | {} |\n", errors.len());
+    text += &format!("\nMeasured with {machine}.\n");
+
+    if !errors.is_empty() {
+        text += "\nViolations:\n\n";
+        text.extend(errors.iter().map(|error| format!("- {error}\n")));
+    }
+    text
+}
+
+/// The row of a fault in the table of stalls, if it was injected.
+fn fault_row(fault: Fault, stalls: &[Stall]) -> Option<String> {
+    let stalls = stalls.iter().filter(|stall| stall.fault == fault);
+    let submits: Vec<u64> = stalls.clone().map(|stall| stall.submit).collect();
+    let starts: Vec<u64> = stalls.map(|stall| stall.start).collect();
+
+    let mut row = format!("| {} | {} |", fault.name(), submits.len());
+    let mut is_met = true;
+    for mut lengths in [submits, starts] {
+        lengths.sort();
+        let max = *lengths.last()?;
+        let median = median(&lengths);
+        is_met &= median < STALL_MEDIAN_MAX_US && max < STALL_MAX_US;
+        row += &format!(" {:.2} s, {:.2} s |", median as f64 / 1e6, max as f64 / 1e6);
     }
 
+    let verdict = match (fault.is_bounded(), is_met) {
+        (false, _) => "",
+        (true, true) => "met",
+        (true, false) => "**missed**",
+    };
+    Some(format!("{row} {verdict} |\n"))
+}
+
+/// The names and values in the table of the load.
+fn load_figures(history: &LoadHistory) -> Vec<(&'static str, String)> {
     let (begun, ended) = history.span();
     let seconds = ended.saturating_sub(begun) as f64 / 1e6;
+
     let mut latencies: Vec<u64> = history
         .submits()
         .map(|submit| submit.ended - submit.begun)
         .collect();
     latencies.sort();
     let submits = latencies.len();
+
     let count = |verb: &str| {
         history
             .answers
@@ -64,12 +75,8 @@ pub(super) fn report(history: &LoadHistory, errors: &[String], machine: &str) ->
     };
     let (jobs, chunks) = history.totals();
     let (interrupted, made) = history.interrupted_payments();
-    line(
-        &mut text,
-        "\nKills are instantaneous; all other faults lasted 1 to 10 s.\n\n| load | |\n|---|---|"
-            .into(),
-    );
-    for (name, value) in [
+
+    vec![
         (
             "acknowledged jobs",
             format!(
@@ -106,22 +113,7 @@ pub(super) fn report(history: &LoadHistory, errors: &[String], machine: &str) ->
             "payments interrupted by a leader kill, those already made",
             format!("{interrupted}, {made}"),
         ),
-        ("violations", errors.len().to_string()),
-    ] {
-        line(&mut text, format!("| {name} | {value} |"));
-    }
-    line(&mut text, format!("\nMeasured with {machine}."));
-    if !errors.is_empty() {
-        line(&mut text, "\nViolations:\n".into());
-        errors
-            .iter()
-            .for_each(|error| line(&mut text, format!("- {error}")));
-    }
-    text
-}
-
-fn line(text: &mut String, line: String) {
-    writeln!(text, "{line}").expect("writing to a String never fails");
+    ]
 }
 
 /// The median of a sorted list, zero if it is empty.
