@@ -46,7 +46,7 @@ fn job_ls_lists_jobs_or_the_files_of_one() {
 
 #[test]
 fn a_quiet_list_has_the_ids_that_rm_takes() {
-    let dev = Dev::start(1);
+    let dev = Dev::with_gateway(1);
     let value = dev.write("value", "hidden");
     let mut set_secret = dev.command(&["secret", "set", "WORD"]);
     set_secret.stdin(std::fs::File::open(value).expect("it was written"));

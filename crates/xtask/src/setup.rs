@@ -9,9 +9,8 @@ pub(crate) const LIBZMQ: &str = "libzmq3-dev";
 /// Chromium, its driver, and Selenium for Python.
 pub(crate) const BROWSER: &[&str] = &["chromium", "chromium-driver", "python3-selenium"];
 
-/// Pins pytest, and the packages that its default tests use.
+/// Pins ruff, pytest, and the packages that the default tests use.
 pub(crate) const PYTEST: &str = "tests/requirements.txt";
-const RUFF: &str = "crates/xtask/src/setup/ruff.txt";
 const CARGO_DENY_VERSION: &str = "0.19.0";
 
 /// Debian packages for the tests that start no cluster.
@@ -35,6 +34,8 @@ const FOR_CLUSTERS: &[&str] = &[
     // Networks between the machines of a test.
     "iproute2",
     "nftables",
+    // Lists the processes that a job has left.
+    "procps",
     // For the cases of `srun --mpi`.
     "openmpi-bin",
     "libopenmpi-dev",
@@ -85,7 +86,7 @@ pub(crate) fn for_check() -> Result {
             run("rustup", &["component", "add", component])?;
         }
     }
-    ruff()?;
+    pytest()?;
     cargo_deny().map(drop)
 }
 
@@ -100,18 +101,12 @@ pub(crate) fn for_tests() -> Result {
 
 /// Installs what the tests of clusters need besides.
 pub(crate) fn for_clusters() -> Result {
-    install(&[FOR_CLUSTERS, BROWSER].concat())?;
-    pytest().map(drop)
+    install(&[FOR_CLUSTERS, BROWSER].concat())
 }
 
-/// Returns the path of a Python that has pytest.
+/// Returns the path of a Python that has pytest and ruff.
 pub(crate) fn pytest() -> Result<String> {
     python_packages("pytest", &[PYTEST])
-}
-
-/// Returns the path of a Python that has ruff.
-pub(crate) fn ruff() -> Result<String> {
-    python_packages("ruff", &[RUFF])
 }
 
 /// Installs cargo-deny in the target directory, and returns its path.

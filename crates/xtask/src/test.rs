@@ -25,9 +25,7 @@ pub(crate) fn check() -> Result {
 pub(crate) fn test() -> Result {
     let mut steps = Steps::default();
     if check_steps(&mut steps) && steps.run("setup for clusters", setup::for_clusters) {
-        steps.run("tests of clusters", || {
-            execute(&mut nextest(&format!("{CLUSTERS} - {SOAK}"))?)
-        });
+        steps.run("tests of clusters", cluster_tests);
         steps.run("pytest", || execute(&mut pytest(&setup::pytest()?)?));
     }
     steps.finish()
@@ -58,8 +56,15 @@ fn check_steps(steps: &mut Steps) -> bool {
     true
 }
 
+/// These tests wait for much of their time, so one more runs than there are CPUs.
+fn cluster_tests() -> Result {
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    let mut tests = nextest(&format!("{CLUSTERS} - {SOAK}"))?;
+    execute(tests.arg(format!("--test-threads={}", cpus + 1)))
+}
+
 fn ruff() -> Result {
-    let python = setup::ruff()?;
+    let python = setup::pytest()?;
     run(&python, &["-m", "ruff", "check"])?;
     run(&python, &["-m", "ruff", "format", "--check"])
 }
@@ -73,7 +78,7 @@ fn licences() -> Result {
 }
 
 fn clippy() -> Result {
-    let line = "clippy --locked --workspace --all-targets -- --deny warnings";
+    let line = "clippy --locked --workspace --all-targets --keep-going -- --deny warnings";
     execute(&mut cargo(line))
 }
 
