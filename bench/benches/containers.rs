@@ -1,8 +1,8 @@
 //! What does a container cost, compared with `crun run` in a shell loop?
 //!
-//! Both sides run `/bin/true` in the same image with the same settings, which are copied from a container of the
-//! worker. For each container, the baseline mounts a new root over the image, runs it, unmounts the root and deletes
-//! it. There is one loop per slot.
+//! Both sides run `/bin/true` in the same image with the same settings, which are copied from a
+//! container of the worker. For each container, the baseline mounts a new root over the image, runs
+//! it, unmounts the root and deletes it. There is one loop per slot.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -22,8 +22,8 @@ const BUSYBOX: &str = "/bin/busybox";
 /// Time limit for the start of the first container.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The baseline's loop. It hides the control groups, as a worker does, because crun refuses to run on machines that
-/// mount both cgroup versions.
+/// The baseline's loop. It hides the control groups, as a worker does, because crun refuses to run
+/// on machines that mount both cgroup versions.
 const LOOP: &str = "set -e
 mount -t tmpfs none /sys/fs/cgroup
 for run in $(seq $1); do

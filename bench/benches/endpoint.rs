@@ -1,8 +1,9 @@
 //! What does our endpoint cost over raw libzmq with the same patterns, sizes and encryption?
 //!
-//! Two threads communicate over TCP loopback: one round trip at a time (latency), a stream in one direction with flow
-//! control (throughput), and 64 round trips at a time. The baseline is a DEALER and a ROUTER socket with CURVE,
-//! without poll loop, admission or queues. The table of ratios comes first, then criterion's own figures.
+//! Two threads communicate over TCP loopback: one round trip at a time (latency), a stream in one
+//! direction with flow control (throughput), and 64 round trips at a time. The baseline is a DEALER
+//! and a ROUTER socket with CURVE, without poll loop, admission or queues. The table of ratios
+//! comes first, then criterion's own figures.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -31,7 +32,8 @@ struct Pattern {
     name: &'static str,
     /// Maximum number of unanswered messages.
     window: usize,
-    /// Number of messages per answer. If it is 1, the answer is as long as the message; otherwise it is short.
+    /// Number of messages per answer. If it is 1, the answer is as long as the message; otherwise
+    /// it is short.
     answered: usize,
 }
 
@@ -336,7 +338,8 @@ fn table(raw: &RawPair, ours: &mut OurPair) {
     }
 }
 
-/// Sends `iterations` messages, rounded up to a multiple of `answered`, and scales the time down accordingly.
+/// Sends `iterations` messages, rounded up to a multiple of `answered`, and scales the time down
+/// accordingly.
 fn timed(iterations: u64, pattern: Pattern, run: impl FnOnce(usize)) -> Duration {
     let messages = (iterations as usize).next_multiple_of(pattern.answered);
     let start = Instant::now();

@@ -1,8 +1,8 @@
 //! How does Ziggurat compare with HyperQueue, the closest other engine?
 //!
-//! Needs `hq` on `PATH`. Each side has one worker with all CPUs, and is used through its command line. Ziggurat has three
-//! masters with synced logs, runs each program in a sandbox and keeps its output. HyperQueue has one server without a
-//! journal and discards the output.
+//! Needs `hq` on `PATH`. Each side has one worker with all CPUs, and is used through its command
+//! line. Ziggurat has three masters with synced logs, runs each program in a sandbox and keeps its
+//! output. HyperQueue has one server without a journal and discards the output.
 
 use std::process::{Child, Command, Stdio};
 

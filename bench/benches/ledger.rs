@@ -1,8 +1,9 @@
 //! How many commands does the ledger apply per second?
 //!
-//! Random signed commands of every kind, some of them invalid, are applied the way a master applies them. At regular
-//! intervals, the benchmark checks that all balances and escrows add up to the money supply. The baseline only verifies
-//! the signatures. The number of commands is an argument: `cargo bench -p bench --bench ledger -- 10000000`.
+//! Random signed commands of every kind, some of them invalid, are applied the way a master applies
+//! them. At regular intervals, the benchmark checks that all balances and escrows add up to the
+//! money supply. The baseline only verifies the signatures. The number of commands is an argument:
+//! `cargo bench -p bench --bench ledger -- 10000000`.
 
 #![allow(clippy::disallowed_methods)]
 

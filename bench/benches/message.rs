@@ -1,6 +1,7 @@
 //! How long does it take to parse and build a message, and how often does it allocate?
 //!
-//! The baseline copies the frame, which is the minimum cost of any parser that does not work in place.
+//! The baseline copies the frame, which is the minimum cost of any parser that does not work in
+//! place.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::hint::black_box;
@@ -55,7 +56,8 @@ fn allocations(work: impl Fn()) -> u64 {
 }
 
 fn parse(frame: &[u8]) {
-    // By reference: moving the message would copy the size of the largest kind, which takes longer than parsing.
+    // By reference: moving the message would copy the size of the largest kind, which takes longer
+    // than parsing.
     let message = Message::decode(black_box(frame));
     assert!(black_box(&message).is_ok(), "the frame is valid");
 }

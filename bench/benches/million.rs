@@ -1,10 +1,11 @@
 //! What does a job of a million chunks cost: log size, memory and time?
 //!
-//! Log size and memory are measured in this process, on the state of a master, with an allocator that counts live
-//! bytes. Then three masters as real processes run jobs whose chunks run nothing, and clusters of one and of three
-//! masters run `/bin/true`.
+//! Log size and memory are measured in this process, on the state of a master, with an allocator
+//! that counts live bytes. Then three masters as real processes run jobs whose chunks run nothing,
+//! and clusters of one and of three masters run `/bin/true`.
 //!
-//! `cargo bench -p bench --bench million -- memory` (or `cluster`, `masters`) runs one of the three parts.
+//! `cargo bench -p bench --bench million -- memory` (or `cluster`, `masters`) runs one of the three
+//! parts.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -83,7 +84,8 @@ fn submit_entry(chunk_count: u32) -> Vec<u8> {
     log::encode_entry(WallTime(NOW), [&fixed.frame(NodeId([1; 16]), &body)[..]])
 }
 
-/// How results are reported: `batch` chunks per batch, with `alike` consecutive chunks sharing the same result.
+/// How results are reported: `batch` chunks per batch, with `alike` consecutive chunks sharing the
+/// same result.
 struct Shape {
     name: &'static str,
     batch: u32,
@@ -108,7 +110,8 @@ const SHAPES: [Shape; 3] = [
     },
 ];
 
-/// Returns a log entry in which one of four workers reports a batch of results, starting at chunk `first`.
+/// Returns a log entry in which one of four workers reports a batch of results, starting at chunk
+/// `first`.
 fn results_entry(first: u32, shape: &Shape) -> Vec<u8> {
     let count = shape.batch.min(MILLION - first);
     let result = |chunk: u32| {

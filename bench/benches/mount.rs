@@ -2,14 +2,17 @@
 //!
 //! A job keeps its inputs available while this process reads them at the job's own path.
 //!
-//! Warm means that the file is in the worker's cache and in the page cache. The mount is compared with the cache file
-//! itself, with inputs written as files, and with bindfs, another FUSE file system.
+//! Warm means that the file is in the worker's cache and in the page cache. The mount is compared
+//! with the cache file itself, with inputs written as files, and with bindfs, another FUSE file
+//! system.
 //!
-//! Cold means that the worker's cache is empty. The storage node is on the same machine, and its files are either read
-//! in place or fetched. The mount is compared with one TCP stream into a file, and with inputs written as files.
+//! Cold means that the worker's cache is empty. The storage node is on the same machine, and its
+//! files are either read in place or fetched. The mount is compared with one TCP stream into a
+//! file, and with inputs written as files.
 //!
-//! Run it as root, because otherwise the kernel reads all data through the worker. It needs 6 GiB in the temporary
-//! directory, which should be on a disk. The arguments `warm`, `cold` and `partial` select single parts.
+//! Run it as root, because otherwise the kernel reads all data through the worker. It needs 6 GiB
+//! in the temporary directory, which should be on a disk. The arguments `warm`, `cold` and
+//! `partial` select single parts.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -32,7 +35,8 @@ const MIB: usize = 1 << 20;
 const PAGE: usize = 4096;
 const BIG: u64 = 1 << 30;
 const HUGE: u64 = 10 << 30;
-/// Numbers of one-page files: in the directory that is stored as a tree, and passed as separate inputs.
+/// Numbers of one-page files: in the directory that is stored as a tree, and passed as separate
+/// inputs.
 const TREE_FILES: usize = 1_000;
 const PLAIN_FILES: usize = 200;
 const RANDOM_READS_WARM: u64 = 100_000;
@@ -142,7 +146,8 @@ fn make_inputs(dir: &Path) {
 struct Site {
     dir: PathBuf,
     mounts: bool,
-    /// Files are read directly from the storage node's directory. Otherwise they are fetched as from another machine.
+    /// Files are read directly from the storage node's directory. Otherwise they are fetched as
+    /// from another machine.
     in_place: bool,
     running: Option<BenchCluster>,
 }
@@ -225,7 +230,8 @@ impl Site {
 /// A job that runs, and holds its inputs, until this is dropped.
 struct Holding {
     submit: Child,
-    /// Directory shared with the job. The job writes its input path to `printed`, and runs as long as `held` exists.
+    /// Directory shared with the job. The job writes its input path to `printed`, and runs as long
+    /// as `held` exists.
     talk: tempfile::TempDir,
     /// The job's input directory.
     inputs: PathBuf,
@@ -482,8 +488,9 @@ fn warm(dir: &Path, mounting: &Site, writing: &Site, ids: &[String; 2]) {
     ]);
 }
 
-/// Reads an input with a cold cache. Returns the time until the read completes, measured from the open and from the
-/// submit. The first is `None` if everything was fetched before the program started.
+/// Reads an input with a cold cache. Returns the time until the read completes, measured from the
+/// open and from the submit. The first is `None` if everything was fetched before the program
+/// started.
 fn read_cold(site: &mut Site, id: &str, way: Way, length: u64) -> (Option<Duration>, Duration) {
     site.make_cold();
     site.resume();
@@ -633,8 +640,8 @@ fn measure_cold(
     times
 }
 
-/// Returns the bytes fetched for ten reads of a large input, or `None` if everything was fetched before the program
-/// started.
+/// Returns the bytes fetched for ten reads of a large input, or `None` if everything was fetched
+/// before the program started.
 fn ten_reads(site: &mut Site, id: &str) -> Option<u64> {
     const BLOCKS: [u64; 10] = [3, 117, 240, 377, 512, 600, 701, 777, 850, 999];
     site.make_cold();
@@ -654,8 +661,8 @@ fn ten_reads(site: &mut Site, id: &str) -> Option<u64> {
     Some(taken(&site.cache()))
 }
 
-/// Time from opening an input to its first byte. The file is sparse, and moved into the storage node's store, so the
-/// disk need not have space for it.
+/// Time from opening an input to its first byte. The file is sparse, and moved into the storage
+/// node's store, so the disk need not have space for it.
 fn first_byte(dir: &Path) -> Rounds {
     let huge = dir.join("huge");
     File::create(&huge)

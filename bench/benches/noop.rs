@@ -1,7 +1,7 @@
 //! How many chunks run per second?
 //!
-//! Both sides run `/bin/true`. The baseline starts it with `posix_spawn` and waits, with as many threads as the
-//! cluster has slots. The cluster has one master, which syncs its log (phase 1).
+//! Both sides run `/bin/true`. The baseline starts it with `posix_spawn` and waits, with as many
+//! threads as the cluster has slots. The cluster has one master, which syncs its log (phase 1).
 
 #![allow(clippy::disallowed_methods)]
 

@@ -1,8 +1,9 @@
 //! What happens under five times the load, if a master and a storage node are also slow?
 //!
-//! Each client submits one large job after the other and waits for its end. With five times as many clients, the
-//! leader receives more than it accepts at once: it answers `busy`, and the clients try again later. The slow nodes
-//! run a tenth of the time. The benchmark counts the jobs that ended, and reports the highest memory use of a master.
+//! Each client submits one large job after the other and waits for its end. With five times as many
+//! clients, the leader receives more than it accepts at once: it answers `busy`, and the clients
+//! try again later. The slow nodes run a tenth of the time. The benchmark counts the jobs that
+//! ended, and reports the highest memory use of a master.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -16,8 +17,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use wire::Role;
 use wire::record::NodeRecord;
 
-/// Number of clients at normal load. Five times as many send 40 MiB of requests at once, more than the 32 MiB that a
-/// leader accepts.
+/// Number of clients at normal load. Five times as many send 40 MiB of requests at once, more than
+/// the 32 MiB that a leader accepts.
 const CLIENTS: usize = 16;
 const PROGRAM_SIZE: usize = 512 << 10;
 const LENGTH: Duration = Duration::from_secs(15);

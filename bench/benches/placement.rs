@@ -1,6 +1,7 @@
 //! How close to the ideal schedule are real processes?
 //!
-//! Each case is one of `crates/sim/tests/scheduling.rs`, with chunks that sleep on workers that pretend to have more CPUs.
+//! Each case is one of `crates/sim/tests/scheduling.rs`, with chunks that sleep on workers that
+//! pretend to have more CPUs.
 
 #![allow(clippy::disallowed_methods)]
 

@@ -1,7 +1,8 @@
-//! What do a start, a snapshot and a take-over cost the load balancer, with 100 workers and with 10,000?
+//! What do a start, a snapshot and a take-over cost the load balancer, with 100 workers and with
+//! 10,000?
 //!
-//! Runs the real cores in virtual time, with 100,000 jobs of 1,000 accounts and a heartbeat from every worker each
-//! second. Writes the plot `bench/scale.svg`.
+//! Runs the real cores in virtual time, with 100,000 jobs of 1,000 accounts and a heartbeat from
+//! every worker each second. Writes the plot `bench/scale.svg`.
 
 use std::fmt::Write;
 
@@ -28,7 +29,8 @@ struct ScaleCosts {
     busy: Duration,
     master_turn: Duration,
     master_busy: Duration,
-    /// The time that a new load balancer needs to read the snapshot, and then until it knows all workers.
+    /// The time that a new load balancer needs to read the snapshot, and then until it knows all
+    /// workers.
     snapshot: Duration,
     take_over: Duration,
 }

@@ -1,7 +1,8 @@
 //! How long do jobs wait, compared with a plain scheduler that has one queue and EASY backfill?
 //!
-//! Runs the real cores in virtual time. `cargo bench -p bench --bench schedule -- JOBS.csv WORKERS.csv` replays a
-//! workload; `bench/src/workload.rs` describes the files. Without arguments it generates some.
+//! Runs the real cores in virtual time.
+//! `cargo bench -p bench --bench schedule -- JOBS.csv WORKERS.csv` replays a workload;
+//! `bench/src/workload.rs` describes the files. Without arguments it generates some.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -154,8 +155,8 @@ fn run_cores(
     (accepted, cluster.starts.iter().map(relative).collect())
 }
 
-/// 3,000 jobs for 16 workers of 32 CPUs. They arrive at random, take from a minute to two hours, and have time limits
-/// of twice that.
+/// 3,000 jobs for 16 workers of 32 CPUs. They arrive at random, take from a minute to two hours,
+/// and have time limits of twice that.
 fn generate(seed: u64, accounts: u64) -> (String, Vec<WorkloadJob>, Vec<Hardware>) {
     let hardware = vec![
         Hardware {

@@ -1,7 +1,7 @@
 //! How fast are files transferred between a client and a storage node?
 //!
-//! The storage node is a separate process that keeps files in memory, so no disk is measured. Both ends hash the
-//! data. The baseline is the encrypted socket, the default between machines.
+//! The storage node is a separate process that keeps files in memory, so no disk is measured. Both
+//! ends hash the data. The baseline is the encrypted socket, the default between machines.
 
 #![allow(clippy::disallowed_methods)]
 

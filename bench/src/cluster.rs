@@ -41,7 +41,8 @@ impl BenchCluster {
     }
 }
 
-/// The directory of this build's binaries. The benchmarks themselves are in its subdirectory `deps/`.
+/// The directory of this build's binaries. The benchmarks themselves are in its subdirectory
+/// `deps/`.
 pub fn binaries() -> PathBuf {
     let own = std::env::current_exe().expect("the path of this process");
     own.parent()

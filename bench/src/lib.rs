@@ -1,7 +1,8 @@
-//! Shared parts of the benchmarks: paired measurements, because times on a shared machine mean little by themselves.
+//! Shared parts of the benchmarks: paired measurements, because times on a shared machine mean
+//! little by themselves.
 //!
-//! A candidate and its baseline run in turn for several rounds, and the result is the ratio of their medians: a
-//! slower machine slows down both.
+//! A candidate and its baseline run in turn for several rounds, and the result is the ratio of
+//! their medians: a slower machine slows down both.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -68,8 +69,8 @@ impl Rounds {
     }
 }
 
-/// Runs `work` for each side (baseline or candidate) in turn, for several rounds. The first round is a warm-up and does
-/// not count.
+/// Runs `work` for each side (baseline or candidate) in turn, for several rounds. The first round
+/// is a warm-up and does not count.
 pub fn in_turns(sides: usize, mut work: impl FnMut(usize)) -> Vec<Rounds> {
     let mut rounds = vec![Vec::new(); sides];
     for turn in 0..=ROUNDS {

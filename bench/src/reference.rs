@@ -1,7 +1,9 @@
-//! A plain scheduler to compare with: one queue in the order of arrival, best fit, and EASY backfill.
+//! A plain scheduler to compare with: one queue in the order of arrival, best fit, and EASY
+//! backfill.
 //!
-//! The first chunk of the queue that does not fit reserves the worker on which it fits soonest, by time limits. Later
-//! chunks start if they do not delay it. See Lifka, "The ANL/IBM SP scheduling system", 1995. Nothing takes time.
+//! The first chunk of the queue that does not fit reserves the worker on which it fits soonest, by
+//! time limits. Later chunks start if they do not delay it. See Lifka, "The ANL/IBM SP scheduling
+//! system", 1995. Nothing takes time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -52,7 +54,8 @@ impl ReferenceWorker {
     }
 }
 
-/// Schedules `jobs`, which are sorted by arrival and fit on some worker. Times count from the start of the workload.
+/// Schedules `jobs`, which are sorted by arrival and fit on some worker. Times count from the start
+/// of the workload.
 pub fn schedule(jobs: &[WorkloadJob], hardware: &[Hardware]) -> Vec<ProgramStart> {
     let idle = |kind: WorkerKind| ReferenceWorker {
         room: WorkerRoom::unused(&kind.total, u32::MAX),

@@ -30,7 +30,8 @@ impl StandIn {
         }
     }
 
-    /// Handles an event, and appends all actions of the core. Those about programs are performed already.
+    /// Handles an event, and appends all actions of the core. Those about programs are performed
+    /// already.
     pub fn step(&mut self, event: Event<'_>, now: Instant, actions: &mut Vec<Action>) {
         let mut next = actions.len();
         self.core.step(event, now, actions);

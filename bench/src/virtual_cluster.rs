@@ -1,6 +1,8 @@
-//! The real cores of one master, one load balancer and any number of workers, in virtual time and without faults.
+//! The real cores of one master, one load balancer and any number of workers, in virtual time and
+//! without faults.
 //!
-//! Unlike the simulator it checks nothing and has no storage, so it reaches weeks of time or 10,000 workers.
+//! Unlike the simulator it checks nothing and has no storage, so it reaches weeks of time or 10,000
+//! workers.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -22,7 +24,8 @@ const WALL_AT_START_US: u64 = 1_800_000_000_000_000;
 /// As in the shell of a load balancer.
 const EVENTS_PER_TURN_MAX: usize = 256;
 
-/// Each process has a number, which is also the id of every connection to it. Workers follow these three.
+/// Each process has a number, which is also the id of every connection to it. Workers follow these
+/// three.
 const MASTER: PeerId = PeerId(1);
 const BALANCER: PeerId = PeerId(2);
 const CLIENT: PeerId = PeerId(3);
@@ -124,8 +127,9 @@ impl TurnTimes {
 }
 
 impl VirtualCluster {
-    /// Starts a cluster, and returns when all workers can get chunks. Workers send heartbeats at this interval, which
-    /// is 1 s in a real cluster; the other periodic messages and time-outs are scaled with it.
+    /// Starts a cluster, and returns when all workers can get chunks. Workers send heartbeats at
+    /// this interval, which is 1 s in a real cluster; the other periodic messages and time-outs are
+    /// scaled with it.
     pub fn start(hardware: &[Hardware], heartbeat_interval: Duration) -> Self {
         let now = Instant(0);
         let mut config = master::CoreConfig::new(node_of(MASTER), BootNonce::new(1, 0), [7; 32]);

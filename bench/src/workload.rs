@@ -55,8 +55,8 @@ pub fn numbered_account(number: usize) -> AccountId {
         .expect("it is a valid name")
 }
 
-/// Reads rows of arrival (s), account, chunks, CPUs, memory (MiB), GPUs, duration (s) and time limit (s), and returns
-/// them by arrival. Memory and time limit may be empty or 0.
+/// Reads rows of arrival (s), account, chunks, CPUs, memory (MiB), GPUs, duration (s) and time
+/// limit (s), and returns them by arrival. Memory and time limit may be empty or 0.
 pub fn read_jobs(path: &Path) -> Result<Vec<WorkloadJob>, String> {
     let mut accounts = Vec::<String>::new();
     let mut jobs = read_rows(

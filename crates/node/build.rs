@@ -1,4 +1,5 @@
-//! With the feature `static-zmq`, compiles libzmq with CURVE. Otherwise the system's library is linked.
+//! With the feature `static-zmq`, compiles libzmq with CURVE. Otherwise the system's library is
+//! linked.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
@@ -10,7 +11,8 @@ fn main() {
 
 #[cfg(feature = "static-zmq")]
 fn compile_libzmq() {
-    // Without these, libzmq opens its descriptors without close-on-exec, and every child process inherits them.
+    // Without these, libzmq opens its descriptors without close-on-exec, and every child process
+    // inherits them.
     const CLOSE_ON_EXEC: &str = "-DZMQ_HAVE_SOCK_CLOEXEC -DHAVE_ACCEPT4 -DZMQ_HAVE_EVENTFD -DZMQ_HAVE_EVENTFD_CLOEXEC \
                                  -DZMQ_IOTHREAD_POLLER_USE_EPOLL_CLOEXEC -DZMQ_HAVE_O_CLOEXEC";
     let flags = format!(

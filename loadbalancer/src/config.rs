@@ -25,19 +25,22 @@ pub struct Config {
     pub name: String,
     /// Its certificate with the secret key, in the format of ZeroMQ.
     pub certificate: PathBuf,
-    /// Directory with the public certificates (`*.key`) of peers to admit besides those that the masters list.
+    /// Directory with the public certificates (`*.key`) of peers to admit besides those that the
+    /// masters list.
     pub certificates_dir: Option<PathBuf>,
     /// Address of its control socket, such as `tcp://0.0.0.0:PORT`.
     pub bind: String,
-    /// Host name or IP address at which other machines reach it. Default: the host in `bind`; if that is `0.0.0.0`, the
-    /// address from which it reaches the masters, found at each start.
+    /// Host name or IP address at which other machines reach it. Default: the host in `bind`; if
+    /// that is `0.0.0.0`, the address from which it reaches the masters, found at each start.
     #[serde(default, deserialize_with = "node::settings::optional_host")]
     pub address: Option<String>,
-    /// The whole address that others connect to, if the port differs from that in `bind` too. Overrides `address`.
+    /// The whole address that others connect to, if the port differs from that in `bind` too.
+    /// Overrides `address`.
     pub endpoint: Option<String>,
     /// Address at which it serves `/metrics`, such as `127.0.0.1:9100`. Default: none.
     pub metrics: Option<SocketAddr>,
-    /// The masters to contact first. `ZG_MASTERS` overrides them. Further masters are found automatically.
+    /// The masters to contact first. `ZG_MASTERS` overrides them. Further masters are found
+    /// automatically.
     #[serde(default)]
     pub masters: Vec<Server>,
     /// Time limits.

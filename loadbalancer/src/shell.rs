@@ -18,8 +18,8 @@ const EVENTS_PER_TURN_MAX: usize = 256;
 /// Time to send the last messages before the process exits.
 const LINGER: Duration = Duration::from_millis(200);
 
-/// Runs until SIGTERM or SIGINT. Prints `ready: CONTROL`, with the address of the control socket, when workers can
-/// connect.
+/// Runs until SIGTERM or SIGINT. Prints `ready: CONTROL`, with the address of the control socket,
+/// when workers can connect.
 pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     if config.masters.is_empty() {
         return Err("no masters: add [[masters]] to the settings or set ZG_MASTERS".into());
@@ -72,7 +72,8 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Runs the core until a stop is requested, or until this node must leave the cluster or start afresh.
+/// Runs the core until a stop is requested, or until this node must leave the cluster or start
+/// afresh.
 fn serve(
     core_config: core::CoreConfig,
     endpoint: &mut Endpoint,

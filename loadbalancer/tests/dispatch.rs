@@ -432,8 +432,9 @@ fn a_held_job_starts_nothing_and_its_queued_chunks_are_retracted() {
     );
 }
 
-/// A worker holds two chunks, and the first fails. `waits` lists the retries that the log then records, each as an
-/// attempt number and a delay in milliseconds. The worker's next heartbeat offers room.
+/// A worker holds two chunks, and the first fails. `waits` lists the retries that the log then
+/// records, each as an attempt number and a delay in milliseconds. The worker's next heartbeat
+/// offers room.
 fn after_a_failure(waits: &[(u32, u64)]) -> (Scenario, Worker) {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);
@@ -475,8 +476,8 @@ fn a_failed_chunk_waits_before_it_starts_again() {
 
 #[test]
 fn a_chunk_retried_by_another_primary_is_assigned_with_the_latest_attempt() {
-    // Another primary has already run attempt 2, which failed too, while the delay before that attempt is still running
-    // on this load balancer.
+    // Another primary has already run attempt 2, which failed too, while the delay before that
+    // attempt is still running on this load balancer.
     let (mut balancer, one) = after_a_failure(&[(2, 1_000), (3, 0)]);
     assert_eq!(balancer.heartbeat(&one), ["w1: assign #2 j1 0+1 attempt 3"]);
 }

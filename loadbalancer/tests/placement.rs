@@ -107,7 +107,8 @@ fn a_cluster(workers: u8) -> Cluster {
 }
 
 impl Cluster {
-    /// Returns the assignments among these lines, such as `w1 j1 0+1`. Their workers accept them and are full then.
+    /// Returns the assignments among these lines, such as `w1 j1 0+1`. Their workers accept them
+    /// and are full then.
     fn accept(&mut self, lines: Vec<String>) -> Vec<String> {
         let mut assigned = Vec::new();
         for line in lines {

@@ -1,15 +1,15 @@
 //! Assignments, inventories, retracts, kills and losses between a load balancer and its workers.
 //!
-//! `crates/sim/tests` runs whole scenarios with the real cores of workers and masters. The tests here check individual
-//! decisions of the load balancer.
+//! `crates/sim/tests` runs whole scenarios with the real cores of workers and masters. The tests
+//! here check individual decisions of the load balancer.
 
 use crate::scenario::*;
 use wire::event::LogEvent;
 use wire::job::JobSpec;
 use wire::*;
 
-/// A primary and two workers. The first worker has room for `credit` chunks. The second has no room until its next
-/// heartbeat.
+/// A primary and two workers. The first worker has room for `credit` chunks. The second has no room
+/// until its next heartbeat.
 fn two_workers(credit: u32) -> (Scenario, Worker, Worker) {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);
@@ -393,7 +393,8 @@ fn a_kill_beyond_the_limit_is_sent_after_the_next_inventory() {
         running(j(1), r(2 * KILLS_MAX, 1), 1),
     ];
     one.confirmed_index = balancer.index();
-    // The limit is still reached, so another inventory is requested after the unanswered kills are repeated.
+    // The limit is still reached, so another inventory is requested after the unanswered kills are
+    // repeated.
     assert_eq!(balancer.inventory(&one, &listed), [""; 0]);
     assert_eq!(
         balancer.receives(one.peer, &one.killed(balancer.kill_requests[0])),

@@ -130,7 +130,8 @@ fn after_a_snapshot_in_our_epoch_unfinished_chunks_stay_held_until_the_next_inve
     balancer.submit(j(2), 2);
     balancer.accept(&mut one, 1, 0, j(1), r(0, 4));
 
-    // Meanwhile chunk 0 has finished, chunk 1 was canceled, chunk 2 has failed once, and job 2 has ended.
+    // Meanwhile chunk 0 has finished, chunk 1 was canceled, chunk 2 has failed once, and job 2 has
+    // ended.
     let frame = submit(j(1), 4, &JobSpec::default());
     let set = |range| ChunkSet::from_iter([range]);
     let job = LogEvent::JobSnapshot {
@@ -157,7 +158,8 @@ fn after_a_snapshot_in_our_epoch_unfinished_chunks_stay_held_until_the_next_inve
     );
     assert_eq!(balancer.held(&one, j(1)), [r(2, 2)]);
 
-    // The inventory shows that the worker has discarded chunk 2, so its second attempt can be assigned.
+    // The inventory shows that the worker has discarded chunk 2, so its second attempt can be
+    // assigned.
     one.credit = 1;
     assert_eq!(
         balancer.inventory(&one, &[running(j(1), r(3, 1), 1)]),

@@ -28,16 +28,17 @@ pub struct Config {
     pub name: String,
     /// Its certificate with the secret key, in the format of ZeroMQ.
     pub certificate: PathBuf,
-    /// Directory with the public certificates (`*.key`) of the first nodes and operators. The leader imports them into
-    /// the log.
+    /// Directory with the public certificates (`*.key`) of the first nodes and operators. The
+    /// leader imports them into the log.
     pub certificates_dir: Option<PathBuf>,
     /// Address of its control socket, such as `tcp://0.0.0.0:PORT`.
     pub bind: String,
-    /// Host name or IP address at which other machines reach it. Default: the host in `bind`; if that is `0.0.0.0`, the
-    /// address from which it reaches the masters, found at each start.
+    /// Host name or IP address at which other machines reach it. Default: the host in `bind`; if
+    /// that is `0.0.0.0`, the address from which it reaches the masters, found at each start.
     #[serde(default, deserialize_with = "node::settings::optional_host")]
     pub address: Option<String>,
-    /// The whole address that others connect to, if the port differs from that in `bind` too. Overrides `address`.
+    /// The whole address that others connect to, if the port differs from that in `bind` too.
+    /// Overrides `address`.
     pub endpoint: Option<String>,
     /// Address of the socket for other masters. Required in a group of several.
     pub raft_bind: Option<String>,
@@ -241,7 +242,8 @@ pub struct Timings {
     /// Time between two blocks of the ledger, while it has offers, leases or unpaid work.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub ledger_tick_ms: Duration,
-    /// Time after which a running chunk is added to the usage. Paid chunks are added five times as often.
+    /// Time after which a running chunk is added to the usage. Paid chunks are added five times as
+    /// often.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub meter_ms: Duration,
     /// Silence towards one leader after which a guest worker and its key are forgotten.
@@ -358,10 +360,12 @@ pub struct CoreConfig {
     /// This master's name in the list of nodes.
     pub name: String,
     pub endpoint: String,
-    /// Address at which other masters reach this one. If it is empty, no master can be added to the group.
+    /// Address at which other masters reach this one. If it is empty, no master can be added to the
+    /// group.
     pub raft_endpoint: String,
     pub public_key: ClientKey,
-    /// The secret half of `public_key`. It opens this master's share of the key that encrypts secrets.
+    /// The secret half of `public_key`. It opens this master's share of the key that encrypts
+    /// secrets.
     pub secret_key: [u8; 32],
     pub pid: u32,
     /// The keys of the first nodes and operators, from this master's certificate directory.
@@ -370,7 +374,8 @@ pub struct CoreConfig {
     pub receipt_key: [u8; 32],
     /// Number of storage nodes that keep a copy of each file.
     pub copies: u32,
-    /// Initial state of the ledger, without the cluster's uuid. `None` if the cluster has no ledger.
+    /// Initial state of the ledger, without the cluster's uuid. `None` if the cluster has no
+    /// ledger.
     pub genesis: Option<Genesis>,
     pub timings: Timings,
     pub retention: Retention,
@@ -431,9 +436,11 @@ pub struct Limits {
     pub log_entries_kept: u64,
     /// Total size of the entries kept from before a snapshot, in bytes.
     pub log_entry_bytes_kept: usize,
-    /// Chunks per archive file. Smaller jobs are archived only on request, or if `record_bytes_max` requires it.
+    /// Chunks per archive file. Smaller jobs are archived only on request, or if `record_bytes_max`
+    /// requires it.
     pub segment_chunks: u32,
-    /// Bytes of records that are not archived. Above half of this, jobs and segments are archived early.
+    /// Bytes of records that are not archived. Above half of this, jobs and segments are archived
+    /// early.
     pub record_bytes_max: u64,
     /// Bytes of the definitions of ended jobs that are kept in memory. Older ones move to files.
     pub definition_bytes_max: usize,
@@ -441,7 +448,8 @@ pub struct Limits {
     pub shard_rows_max: usize,
     /// Bytes of the ledger's journal in memory at which they move to a file.
     pub journal_bytes_max: usize,
-    /// Log size in bytes up to which entries are kept for lagging followers. Beyond it, they receive a snapshot.
+    /// Log size in bytes up to which entries are kept for lagging followers. Beyond it, they
+    /// receive a snapshot.
     pub log_bytes_kept_max: usize,
 }
 

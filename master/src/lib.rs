@@ -1,8 +1,8 @@
 //! The master role: keeps the replicated log of jobs, results, files and nodes.
 //!
-//! Masters store everything that must survive: jobs, the accepted result of each chunk, file records, nodes, and which
-//! load balancer is primary. They receive requests from all other roles, and send events to watchers. They never store
-//! users' files and never choose a worker.
+//! Masters store everything that must survive: jobs, the accepted result of each chunk, file
+//! records, nodes, and which load balancer is primary. They receive requests from all other roles,
+//! and send events to watchers. They never store users' files and never choose a worker.
 
 #![forbid(unsafe_code)]
 

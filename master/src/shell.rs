@@ -45,7 +45,8 @@ const LINGER: Duration = Duration::from_millis(200);
 /// How long a leader that is shutting down waits for another master to take over.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Runs a master until SIGTERM or SIGINT. Once it leads or follows, it prints `ready: ADDRESS` to standard output.
+/// Runs a master until SIGTERM or SIGINT. Once it leads or follows, it prints `ready: ADDRESS` to
+/// standard output.
 pub fn run(settings: &Path) -> Result<(), Box<dyn Error>> {
     let config = Config::load(settings)?;
     match builds::choose(&config, settings)? {
@@ -276,7 +277,8 @@ struct Shell {
     gone: Vec<PeerId>,
     /// Connections to the other masters.
     masters: BTreeMap<NodeId, MemberConnection>,
-    /// Connections from the other masters. Used for replies to masters that `masters` does not contain yet.
+    /// Connections from the other masters. Used for replies to masters that `masters` does not
+    /// contain yet.
     incoming: BTreeMap<NodeId, PeerId>,
     /// Masters that could not be reached in this turn.
     unreachable: BTreeSet<NodeId>,
@@ -424,7 +426,8 @@ impl Shell {
         let Some(frame) = frames.first() else { return };
         match identity.class {
             PeerClass::Raft => {
-                // The endpoint has already checked the node in the header against the connection's key.
+                // The endpoint has already checked the node in the header against the connection's
+                // key.
                 let Some(from) = identity.node.filter(|_| identity.role == Role::Master) else {
                     return;
                 };
@@ -453,8 +456,8 @@ impl Shell {
 
     fn send_to_master(&mut self, to: NodeId, frame: Vec<u8>, payload: Vec<u8>) {
         let made = self.masters.get(&to).map(|reached| reached.peer);
-        // Fall back to the incoming connection: a master that has moved connects to this one before its new address is
-        // in the log.
+        // Fall back to the incoming connection: a master that has moved connects to this one before
+        // its new address is in the log.
         let open = made.filter(|peer| self.endpoint.is_connected(*peer));
         let Some(peer) = open.or_else(|| self.incoming.get(&to).copied()).or(made) else {
             return;

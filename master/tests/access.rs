@@ -1,4 +1,5 @@
-//! Access control: what owners, other accounts and operators may do, and what an invitation or a revoked key allows.
+//! Access control: what owners, other accounts and operators may do, and what an invitation or a
+//! revoked key allows.
 
 use crate::scenario::frames::*;
 use crate::scenario::*;

@@ -1,4 +1,5 @@
-//! A job adopts the results of an earlier one. The client supplies the records, and gains nothing by lying.
+//! A job adopts the results of an earlier one. The client supplies the records, and gains nothing
+//! by lying.
 
 use crate::scenario::frames::*;
 use master::core::state::{RequestOutcome, State};

@@ -592,7 +592,8 @@ fn a_cancel_records_where_its_chunks_ran() {
             run.canceled_at.0,
         ))
     };
-    // Chunk 2 had finished, the attempt of chunk 4 was already lost, and 9 and 18 are outside the canceled range.
+    // Chunk 2 had finished, the attempt of chunk 4 was already lost, and 9 and 18 are outside the
+    // canceled range.
     let answers: Vec<_> = (0..20)
         .filter_map(|chunk| ran(&replica, chunk).map(|ran| (chunk, ran)))
         .collect();
@@ -704,7 +705,8 @@ fn chunks_are_released_when_their_dependencies_have_finished() {
     let (_, events) =
         replica.one(succeeded(W1, J1, &[a_run(0, &[a_result(), a_result()])]).frame());
     assert_eq!(events, ["finished 0+2", "released 0+2"]);
-    // A failed chunk aborts the chunk of J2 that depends on it. This later aborts J3, which needs all chunks of J2.
+    // A failed chunk aborts the chunk of J2 that depends on it. This later aborts J3, which needs
+    // all chunks of J2.
     let (_, events) = replica.one(failed(W1, J1, 1, &[a_run(2, &[exit(1)])]).frame());
     assert_eq!(
         events[..4],

@@ -97,7 +97,8 @@ fn a_segment_file(bytes: &[u8]) -> StoredFile {
     }
 }
 
-/// A job of eight chunks, four of which have ended: finished, failed, lost, and canceled while running.
+/// A job of eight chunks, four of which have ended: finished, failed, lost, and canceled while
+/// running.
 fn a_replica_with_ends() -> Replica {
     let mut replica = a_replica(JobSpec {
         retry: RetryPolicy {

@@ -318,8 +318,8 @@ fn a_new_worker_helps_with_one_of_the_copies() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// Whatever the order of reports, each chunk ends once, with the majority's output. `Replica` checks the state
-    /// after each entry.
+    /// Whatever the order of reports, each chunk ends once, with the majority's output. `Replica`
+    /// checks the state after each entry.
     #[test]
     fn every_chunk_gets_the_output_of_the_majority(
         steps in prop::collection::vec((0..3usize, 0..4u32, 0..3u8), 1..40),

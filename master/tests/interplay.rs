@@ -1,7 +1,8 @@
 //! Copies, agreements, dependencies, graphs, sharing and deletion, mixed at random.
 //!
-//! A panic while an entry is applied stops every master, and again at each restart. So no order of requests may cause
-//! one, or leave a state that cannot be restored from its snapshot. `Replica` checks the state after each entry.
+//! A panic while an entry is applied stops every master, and again at each restart. So no order of
+//! requests may cause one, or leave a state that cannot be restored from its snapshot. `Replica`
+//! checks the state after each entry.
 
 use ledger::{Genesis, Kind, Reply};
 use master::core::entry::{EpochGrant, Expiry, founding_frame, from_account, tick_frame};
@@ -136,7 +137,8 @@ impl Cluster {
         self.replica.apply(&vec![tick_frame(&alive, &[]); blocks]);
     }
 
-    /// Buys the first `sellers` workers for some blocks, and runs the job on them. Returns false if that is refused.
+    /// Buys the first `sellers` workers for some blocks, and runs the job on them. Returns false if
+    /// that is refused.
     fn attach(&mut self, job: JobId, sellers: usize, length: u64) -> bool {
         let workers: Vec<&str> = SELLERS[..sellers]
             .iter()

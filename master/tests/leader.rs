@@ -1,4 +1,5 @@
-//! Which requests the leader accepts, which it answers without a log entry, and which workers it considers alive.
+//! Which requests the leader accepts, which it answers without a log entry, and which workers it
+//! considers alive.
 
 use crate::scenario::frames::*;
 use crate::scenario::*;
@@ -486,7 +487,8 @@ fn a_cancel_is_logged_with_the_running_chunks() {
     master.receives(CLIENT_PEER, submit(1, J1, &a_spec(9)));
     master.receives(CLIENT_PEER, submit(2, J2, &a_spec(9)));
     let second = Duration::from_secs(1);
-    // The start time of chunk 2 comes from the first heartbeat. Chunk 3 has no age in these, so it does not run yet.
+    // The start time of chunk 2 comes from the first heartbeat. Chunk 3 has no age in these, so it
+    // does not run yet.
     for age in [second, 3 * second] {
         master.receives(
             W1_PEER,

@@ -114,7 +114,8 @@ fn packed(kind: Kind, arguments: &serde_json::Value) -> Vec<u8> {
         .expect("valid arguments")
 }
 
-/// Commands after which the operator can pay for work: issue tokens and register a protocol and a worker.
+/// Commands after which the operator can pay for work: issue tokens and register a protocol and a
+/// worker.
 fn research() -> [(Kind, serde_json::Value); 4] {
     research_at("180000 ZIG/cpu-hour")
 }
@@ -465,7 +466,8 @@ fn an_oversized_answer_is_reported_to_the_client_as_an_error() {
         &json!({ "name": "workloadmanager" }),
     );
     let node = offer_node(&mut master);
-    // The answer fills in defaults for all omitted fields, which makes it much larger than the request.
+    // The answer fills in defaults for all omitted fields, which makes it much larger than the
+    // request.
     let volume = json!({ "workload_id": 1, "node_id": node, "farmer_tid": 1, "size": 1, "stats_aggregator": vec![json!({}); 80_000] });
     let order = json!({
         "volumes": [volume],

@@ -417,7 +417,8 @@ fn one_of_two_copies_of_a_master_stops() {
     let mut group = a_group(3, 0);
     let (original, leader) = (group.follower(), group.leader());
     asks(&mut group, &submit(1, J1, &a_spec(1)));
-    // The copy has the same boot count as the original, as if both were started from one disk image.
+    // The copy has the same boot count as the original, as if both were started from one disk
+    // image.
     let copy = group.members.len();
     let (mut config, disk) = (
         group.members[original].config.clone(),
@@ -502,8 +503,8 @@ fn a_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Runs the steps, then restores all connections and masters. Every acknowledged job must exist, with the number in its
-/// acknowledgement, and all members must have the same state.
+/// Runs the steps, then restores all connections and masters. Every acknowledged job must exist,
+/// with the number in its acknowledgement, and all members must have the same state.
 fn run_steps(steps: &[Step]) {
     let mut group = Group::with(FOUNDERS, |config| {
         config.timings.snapshot_entries = 9;

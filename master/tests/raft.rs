@@ -1,4 +1,5 @@
-//! Durability of a single master: acknowledgements wait for the disk, and restarts restore everything.
+//! Durability of a single master: acknowledgements wait for the disk, and restarts restore
+//! everything.
 
 use crate::scenario::frames::*;
 use crate::scenario::*;

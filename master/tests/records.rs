@@ -1,6 +1,8 @@
-//! A log and a snapshot that an earlier version has written must load, and fields of a later version must be refused.
+//! A log and a snapshot that an earlier version has written must load, and fields of a later
+//! version must be refused.
 //!
-//! The files in `golden/` are never written again. A new field takes no bytes while it has its empty value.
+//! The files in `golden/` are never written again. A new field takes no bytes while it has its
+//! empty value.
 
 use master::core::state::{RequestOutcome, State};
 use wire::job::JobBody;

@@ -1,5 +1,5 @@
-//! Remains are outputs of a chunk other than its accepted result, such as those of a canceled run. They are kept, but
-//! never change the chunk's state.
+//! Remains are outputs of a chunk other than its accepted result, such as those of a canceled run.
+//! They are kept, but never change the chunk's state.
 
 use crate::scenario::frames::*;
 use master::core::entry::{ArchivedSegment, EpochGrant, Expiry};

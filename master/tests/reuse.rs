@@ -1,4 +1,5 @@
-//! A worker reports a reused result with the file of an earlier job. It must not get any other file that way.
+//! A worker reports a reused result with the file of an earlier job. It must not get any other file
+//! that way.
 
 use crate::scenario::frames::*;
 use master::core::state::{RequestOutcome, State};

@@ -25,8 +25,9 @@ fn a_master_with_two() -> Scenario {
     master
 }
 
-/// Sends heartbeats from both load balancers for `duration`. `primary` and `auxiliary` are the numbers of workers that
-/// they report; `None` sends no heartbeats. Returns each new primary and when it took over.
+/// Sends heartbeats from both load balancers for `duration`. `primary` and `auxiliary` are the
+/// numbers of workers that they report; `None` sends no heartbeats. Returns each new primary and
+/// when it took over.
 fn speak(
     master: &mut Scenario,
     primary: Option<u32>,

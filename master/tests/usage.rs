@@ -139,8 +139,9 @@ fn a_budget_holds_jobs_until_its_next_period_and_only_members_charge_a_project()
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// A fund pays a unit for each second. bob is honest, carol claims any time, and dave was never admitted. The buyer
-    /// lets programs fail, cancels and deletes jobs, and tries to take back the fund.
+    /// A fund pays a unit for each second. bob is honest, carol claims any time, and dave was never
+    /// admitted. The buyer lets programs fail, cancels and deletes jobs, and tries to take back the
+    /// fund.
     #[test]
     fn pay_depends_on_nothing_that_the_other_side_controls(steps in prop::collection::vec(any::<[u8; 3]>(), 1..60)) {
         let mut cluster = Cluster::new();

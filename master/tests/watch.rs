@@ -256,8 +256,8 @@ fn a_snapshot_larger_than_a_frame_is_sent_in_parts() {
 #[test]
 fn a_large_job_is_sent_as_several_events() {
     let mut master = a_master().build();
-    // The submit message is near the size limit, and every other chunk ends, so the job and its sets of chunks do not
-    // fit into one frame.
+    // The submit message is near the size limit, and every other chunk ends, so the job and its
+    // sets of chunks do not fit into one frame.
     let program = vec![b'#'; 1_040_000];
     let lines = JobSpec {
         command: Invocation {

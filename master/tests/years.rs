@@ -57,7 +57,8 @@ fn a_leap_of_the_clock_brings_a_deletion_forward_by_at_most_a_day() {
             state.files.get(file.file).is_some(),
         )
     };
-    // The leap counts as one day. An unused file stays for a day after its pin, and a job for 30 days.
+    // The leap counts as one day. An unused file stays for a day after its pin, and a job for 30
+    // days.
     for (hours, expected) in [
         (7 * 24 - 1, (true, true)),
         (2, (true, false)),
@@ -129,8 +130,8 @@ fn the_state_stops_growing() {
     let [_, early, _, late] =
         [0, 1, 2, 3].map(|quarter| work[quarter * 62..][..62].iter().sum::<u64>());
     assert!(late <= early + early / 50, "{early}, {late}");
-    // The uuids of deleted jobs take 17 bytes each, until there are 200,000. The rest is for the events that every account
-    // keeps, for larger numbers, and for the list of the journal's files.
+    // The uuids of deleted jobs take 17 bytes each, until there are 200,000. The rest is for the
+    // events that every account keeps, for larger numbers, and for the list of the journal's files.
     let allowed = 25_000 * 17 + 70_000;
     assert!(sizes[1] < sizes[0] + allowed, "{sizes:?}");
 }

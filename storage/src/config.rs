@@ -27,22 +27,24 @@ pub struct Config {
     pub name: String,
     /// Its certificate with the secret key, in the format of ZeroMQ.
     pub certificate: PathBuf,
-    /// Directory with the public certificates (`*.key`) of peers to admit besides those that the masters list.
+    /// Directory with the public certificates (`*.key`) of peers to admit besides those that the
+    /// masters list.
     pub certificates_dir: Option<PathBuf>,
     /// Address of its control socket, such as `tcp://0.0.0.0:PORT`.
     pub bind: String,
-    /// Host name or IP address at which other machines reach it. Default: the host in `bind`; if that is `0.0.0.0`, the
-    /// address from which it reaches the masters, found at each start.
+    /// Host name or IP address at which other machines reach it. Default: the host in `bind`; if
+    /// that is `0.0.0.0`, the address from which it reaches the masters, found at each start.
     #[serde(default, deserialize_with = "node::settings::optional_host")]
     pub address: Option<String>,
     /// Address of the socket for file contents, `tcp://` or `ipc://`. Default: `bind` is used.
     pub bulk_bind: Option<String>,
-    /// `off` sends file contents unencrypted, about ten times as fast. Access and content are still checked, but anyone
-    /// on the network can eavesdrop. Default: `on`.
+    /// `off` sends file contents unencrypted, about ten times as fast. Access and content are still
+    /// checked, but anyone on the network can eavesdrop. Default: `on`.
     #[serde(default)]
     #[schemars(with = "String")]
     pub bulk_encryption: BulkEncryption,
-    /// The whole address that others connect to, if the port differs from that in `bind` too. Overrides `address`.
+    /// The whole address that others connect to, if the port differs from that in `bind` too.
+    /// Overrides `address`.
     pub endpoint: Option<String>,
     /// The whole address at which others reach the socket for file contents. Overrides `address`.
     pub bulk_endpoint: Option<String>,
@@ -55,7 +57,8 @@ pub struct Config {
     /// A rack or room. The copies of a file go to different domains if possible.
     #[serde(default)]
     pub failure_domain: String,
-    /// How long a file is kept after it was reported to a peer as stored. Workers need at least 1800.
+    /// How long a file is kept after it was reported to a peer as stored. Workers need at
+    /// least 1800.
     #[serde(
         default = "default_lease",
         deserialize_with = "node::settings::seconds"
@@ -67,7 +70,8 @@ pub struct Config {
         deserialize_with = "node::settings::seconds"
     )]
     pub trash_s: Duration,
-    /// The masters to contact first. `ZG_MASTERS` overrides them. Further masters are found automatically.
+    /// The masters to contact first. `ZG_MASTERS` overrides them. Further masters are found
+    /// automatically.
     #[serde(default)]
     pub masters: Vec<Server>,
 }

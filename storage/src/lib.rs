@@ -1,4 +1,5 @@
-//! The storage node: stores files, serves them to authorized peers, and issues receipts for files that are durable.
+//! The storage node: stores files, serves them to authorized peers, and issues receipts for files
+//! that are durable.
 //!
 //! It knows nothing of jobs, and it deletes a file only when the masters agree.
 

@@ -30,8 +30,8 @@ const LINGER: Duration = Duration::from_millis(200);
 /// Workers rely on a lease of at least this time.
 const LEASE_MIN: Duration = Duration::from_secs(1_800);
 
-/// Runs until SIGTERM or SIGINT. Prints `ready: CONTROL BULK`, with the addresses of both sockets, when peers can
-/// connect.
+/// Runs until SIGTERM or SIGINT. Prints `ready: CONTROL BULK`, with the addresses of both sockets,
+/// when peers can connect.
 pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     let identity = NodeIdentity::open(&config.dir, config.node)?;
     let store = Arc::new(Store::open(&config.dir, identity.node)?);
@@ -138,7 +138,8 @@ fn open_endpoint(
     })
 }
 
-/// The addresses at which peers reach the control socket and the bulk socket. The second is empty if there is none.
+/// The addresses at which peers reach the control socket and the bulk socket. The second is empty
+/// if there is none.
 fn announced_endpoints(config: &Config, endpoint: &Endpoint) -> (String, String) {
     let bound = endpoint.bound();
     let announcer = Announcer::new(
@@ -180,7 +181,8 @@ impl Shell {
         }
     }
 
-    /// Runs the core until a stop is requested, or until this node must leave the cluster or start afresh.
+    /// Runs the core until a stop is requested, or until this node must leave the cluster or start
+    /// afresh.
     fn serve(
         &mut self,
         stop: &signal::Stop,
@@ -245,7 +247,8 @@ impl Shell {
         self.step(Event::Tick, Vec::new());
     }
 
-    /// `content` is the payload of a message, or the data that was read. It is dropped unless an action uses it.
+    /// `content` is the payload of a message, or the data that was read. It is dropped unless an
+    /// action uses it.
     fn step(&mut self, event: Event<'_>, mut content: Vec<Frame>) {
         let mut actions = std::mem::take(&mut self.actions);
         self.core.step(event, self.now, &mut actions);

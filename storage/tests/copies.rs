@@ -1,4 +1,5 @@
-//! Copies of files on other storage nodes, made before the client gets its receipts or at the request of the leader.
+//! Copies of files on other storage nodes, made before the client gets its receipts or at the
+//! request of the leader.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use wire::{
 
 use crate::scenario::*;
 
-/// A registered node that has received a list of these other storage nodes, each given as id and boot.
+/// A registered node that has received a list of these other storage nodes, each given as id and
+/// boot.
 fn with_others(others: &[(u8, u64)]) -> Scenario {
     let mut node = a_storage_node(limits(), &[M1]);
     node.wait(Duration::ZERO);

@@ -150,7 +150,8 @@ fn without_masters_requests_of_accounts_are_refused_as_busy() {
     assert!(refused[0].contains("busy"), "{refused:?}");
 }
 
-/// A node that knows the keys 1 to 40: two for each of the accounts 1 to 19, and two of workers that serve everyone.
+/// A node that knows the keys 1 to 40: two for each of the accounts 1 to 19, and two of workers
+/// that serve everyone.
 fn a_node_that_knows_many() -> Scenario {
     let mut node = a_storage_node(
         storage::StorageLimits {

@@ -1,4 +1,5 @@
-//! Requests for whole files, ranges and outlines, and `have` requests, which ask which files are stored.
+//! Requests for whole files, ranges and outlines, and `have` requests, which ask which files are
+//! stored.
 
 use content::hash_bytes;
 use storage::{DiskError, DiskOutput};
@@ -171,7 +172,8 @@ fn a_modified_file_is_checked_once_before_it_is_served() {
         ["to 1: error not_ready request 2 regarding 3"]
     );
 
-    // Only one check runs at a time, so none starts for the other file until its request is repeated.
+    // Only one check runs at a time, so none starts for the other file until its request is
+    // repeated.
     node.receives(C, &ranged(3, 0, 10));
     let other = FileId::of(hash_bytes(b"another"));
     assert_eq!(

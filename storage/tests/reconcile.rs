@@ -1,5 +1,5 @@
-//! Comparison with the masters' list of files: deletions, reports of missing and damaged files, and leases, which
-//! protect a file from deletion for a while.
+//! Comparison with the masters' list of files: deletions, reports of missing and damaged files, and
+//! leases, which protect a file from deletion for a while.
 
 use storage::DiskOutput;
 use wire::{
@@ -33,8 +33,8 @@ fn welcome(node: &mut Scenario) {
     node.is_welcomed(COPIES_DEFAULT, b"");
 }
 
-/// Lets time pass, with a heartbeat of the leader every second. The disk performs periodic orders at once. Returns all
-/// actions.
+/// Lets time pass, with a heartbeat of the leader every second. The disk performs periodic orders
+/// at once. Returns all actions.
 fn run(node: &mut Scenario, duration: Duration) -> Vec<String> {
     let mut all = Vec::new();
     for _ in 0..duration.as_secs() {
@@ -65,8 +65,8 @@ fn periodic_result(action: &str) -> Option<DiskOutput> {
     }
 }
 
-/// Delivers a page of the leader's list, in which `true` marks a file as unreferenced. The disk then reports the
-/// `missing` and `unlisted` files. Returns the resulting actions.
+/// Delivers a page of the leader's list, in which `true` marks a file as unreferenced. The disk
+/// then reports the `missing` and `unlisted` files. Returns the resulting actions.
 fn page(
     node: &mut Scenario,
     files: &[(FileId, bool)],

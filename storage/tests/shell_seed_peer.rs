@@ -1,4 +1,5 @@
-//! A Python client that implements only the original protocol (message kinds 1 to 4) fetches files from a storage node.
+//! A Python client that implements only the original protocol (message kinds 1 to 4) fetches files
+//! from a storage node.
 
 use std::path::Path;
 use std::process::{Command, Output};

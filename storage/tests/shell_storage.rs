@@ -1,5 +1,5 @@
-//! A `zg-storage` process with real sockets: uploads, downloads, damaged files, and restarts in the middle of a
-//! transfer.
+//! A `zg-storage` process with real sockets: uploads, downloads, damaged files, and restarts in the
+//! middle of a transfer.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! A slow network link: forwards TCP connections with a limited number of bytes per second in each direction.
+//! A slow network link: forwards TCP connections with a limited number of bytes per second in each
+//! direction.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -61,8 +62,8 @@ fn forward(mut from: TcpStream, mut to: TcpStream, bytes_per_second: usize, carr
     }
 }
 
-/// Shrinks the socket's receive buffer, so that the kernel does not take megabytes at once. Accepted connections
-/// inherit the setting.
+/// Shrinks the socket's receive buffer, so that the kernel does not take megabytes at once.
+/// Accepted connections inherit the setting.
 fn limit_buffer(socket: RawFd) {
     let size = PIECE as libc::c_int;
     // SAFETY: the option takes an int, which the kernel copies.

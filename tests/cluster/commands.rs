@@ -1,4 +1,5 @@
-//! Command lines: literal arguments, patterns, standard input, and the errors for commands that cannot work.
+//! Command lines: literal arguments, patterns, standard input, and the errors for commands that
+//! cannot work.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

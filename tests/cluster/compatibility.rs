@@ -1,7 +1,8 @@
-//! This version restores the backup of every release, and then answers as that release did. It may add fields.
-//! The age of a backup does not matter, because a restored cluster deletes nothing.
+//! This version restores the backup of every release, and then answers as that release did. It may
+//! add fields. The age of a backup does not matter, because a restored cluster deletes nothing.
 //!
-//! `cargo xtask release` sets `RECORD_RELEASE` to the folder that gets the backup and the answers of this version.
+//! `cargo xtask release` sets `RECORD_RELEASE` to the folder that gets the backup and the answers
+//! of this version.
 
 use std::fs;
 use std::path::Path;

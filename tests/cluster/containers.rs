@@ -14,7 +14,8 @@ fn with_plain_image(workers: u32) -> Dev {
     dev
 }
 
-/// Lists the container mounts below `folder`, in the mount namespaces of all processes on this machine.
+/// Lists the container mounts below `folder`, in the mount namespaces of all processes on this
+/// machine.
 fn mounts_below(folder: &Path) -> Vec<String> {
     let folder = folder.to_str().expect("text");
     let entries = fs::read_dir("/proc").expect("it reads").flatten();
@@ -63,7 +64,8 @@ pub fn expect_images_run(dev: &Dev, executor: &str) {
         .zg(&[&run[..], &["--output", "*.txt", "--", "sh", "-c", script]].concat())
         .expect_success();
 
-    // Each container has its own root directory and process table, and no network interface except loopback.
+    // Each container has its own root directory and process table, and no network interface except
+    // loopback.
     assert_eq!(outcome.text(), "an input\nyes too 1\n".repeat(8));
     assert_eq!(outcome.stderr.matches("to error").count(), 8, "{outcome:?}");
     for chunk in dev.chunks("last") {
@@ -145,7 +147,8 @@ fn crun_runs_images() {
 #[ignore = "needs root"]
 fn programs_do_not_affect_each_other_and_start_errors_are_clear() {
     let dev = with_plain_image(1);
-    // If a program changes no file, the next program reuses the container's directories, with modes and owners reset.
+    // If a program changes no file, the next program reuses the container's directories, with modes
+    // and owners reset.
     let script =
         "/bin/busybox stat -c %a%u / && /bin/busybox chmod 700 / && /bin/busybox chown 7 /";
     let outcome = dev
@@ -182,7 +185,8 @@ fn programs_do_not_affect_each_other_and_start_errors_are_clear() {
 fn a_slot_runs_the_next_chunk_of_a_job_after_one_was_killed() {
     let dev = with_plain_image(1);
 
-    // Process 1 of a container ignores SIGTERM, so the first two chunks have to be killed at their time limit.
+    // Process 1 of a container ignores SIGTERM, so the first two chunks have to be killed at their
+    // time limit.
     let script = "test $ZG_CHUNK -gt 2 || exec sleep 1000";
     let run = [
         "--image",

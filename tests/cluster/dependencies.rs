@@ -1,4 +1,5 @@
-//! Jobs that wait: `--after`, `--hold`, `--begin` and `zg job explain`. Jobs that run again: `zg job resubmit`.
+//! Jobs that wait: `--after`, `--hold`, `--begin` and `zg job explain`. Jobs that run again:
+//! `zg job resubmit`.
 
 use crate::support::{Dev, run};
 

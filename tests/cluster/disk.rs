@@ -1,5 +1,5 @@
-//! Full disks: a job that fills a disk fails, and other jobs are not affected. Each cluster has a small disk of its
-//! own.
+//! Full disks: a job that fills a disk fails, and other jobs are not affected. Each cluster has a
+//! small disk of its own.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,7 +1,9 @@
-//! Kills, stops, drains and replaces nodes in a cluster that survives the loss of one node of each role.
+//! Kills, stops, drains and replaces nodes in a cluster that survives the loss of one node of each
+//! role.
 //!
-//! The simulator checks the guarantees under all kinds of faults, and `cargo xtask nemesis` injects many more faults
-//! into real processes. These tests cover the commands that people use, and check that no chunk runs twice.
+//! The simulator checks the guarantees under all kinds of faults, and `cargo xtask nemesis` injects
+//! many more faults into real processes. These tests cover the commands that people use, and check
+//! that no chunk runs twice.
 
 use std::collections::BTreeMap;
 
@@ -46,8 +48,8 @@ fn every_chunk_runs_once_when_leader_load_balancer_and_storage_node_die() {
     ];
     let job = dev.submit(&words);
 
-    // Each chunk appends its number when it starts, so the file lists every start, even those that the cluster did not
-    // record.
+    // Each chunk appends its number when it starts, so the file lists every start, even those that
+    // the cluster did not record.
     let started = || std::fs::read_to_string(&journal).unwrap_or_default();
     dev.wait_until("a third of the chunks have started", || {
         started().lines().count() as u64 >= CHUNKS / 3

@@ -73,7 +73,8 @@ fn get_writes_into_a_pipe_or_through_a_link_without_replacing_it() {
             .success()
     );
 
-    // A pipe opened for both reading and writing never blocks on open, so a failing command cannot hang the test.
+    // A pipe opened for both reading and writing never blocks on open, so a failing command cannot
+    // hang the test.
     let mut both = fs::File::options()
         .read(true)
         .write(true)

@@ -66,7 +66,8 @@ command = ["false"]
         "{record}"
     );
 
-    // The jobs are numbered in dependency order, not in the order of the file, so look them up by name.
+    // The jobs are numbered in dependency order, not in the order of the file, so look them up by
+    // name.
     let named = |name: &str| {
         let numbers = (1..=5).map(job);
         numbers

@@ -1,4 +1,5 @@
-//! Guest workers, and `zg alloc` with a back end of local processes. `tests/deploy` has a real Slurm and Kubernetes.
+//! Guest workers, and `zg alloc` with a back end of local processes. `tests/deploy` has a real
+//! Slurm and Kubernetes.
 
 use std::fs;
 

@@ -391,7 +391,8 @@ fn interrupting_a_run_cancels_its_job() {
 fn interrupting_a_run_whose_job_has_ended_cancels_nothing() {
     let dev = Dev::start(1);
 
-    // The output is larger than a pipe buffer and a block, so `zg` is still printing when the signal arrives.
+    // The output is larger than a pipe buffer and a block, so `zg` is still printing when the
+    // signal arrives.
     let mut command = dev.command(&["run", "--", "head", "-c", "16777216", "/dev/zero"]);
     let mut child = command
         .stdout(Stdio::piped())

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use crate::support::{Dev, Process, check_all_lists, connect, shell, until, worker_of};
 
 const ENDPOINT: &str = "tcp://10.0.0.5:7021";
-/// Each of these accounts offers the time of one worker, for 3 units (0.0003 ZIG) per block. dave also tests.
+/// Each of these accounts offers the time of one worker, for 3 units (0.0003 ZIG) per block. dave
+/// also tests.
 const SELLERS: [&str; 3] = ["bob", "carol", "dave"];
 
 /// Adds alice and the sellers, who offer their own workers.

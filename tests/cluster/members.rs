@@ -193,7 +193,8 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
         "{events}"
     );
 
-    // A worker that exits while idle is listed neither as up nor as lost. It can restart without its invitation.
+    // A worker that exits while idle is listed neither as up nor as lost. It can restart without
+    // its invitation.
     let worker = processes.pop().expect("it was started last");
     let data = folder.path().join("worker");
     let id = node_in(&data).expect("it has joined");

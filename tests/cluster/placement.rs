@@ -1,4 +1,5 @@
-//! Chunks go to their data, judged by the bytes that workers fetch. No worker reads a storage node's directory.
+//! Chunks go to their data, judged by the bytes that workers fetch. No worker reads a storage
+//! node's directory.
 
 use std::collections::BTreeSet;
 use std::fs;

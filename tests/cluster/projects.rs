@@ -1,5 +1,5 @@
-//! What folders, software and tables cost, and how they fare on unusual workers. `../project` compares ordinary runs with
-//! local ones.
+//! What folders, software and tables cost, and how they fare on unusual workers. `../project`
+//! compares ordinary runs with local ones.
 
 use std::fs;
 
@@ -17,7 +17,8 @@ fn in_folder(dev: &Dev, name: &str, script: &str) -> String {
     .text()
 }
 
-/// How much a counter of a node grows while `work` runs. The metrics may lag, so this waits until it has grown by `min`.
+/// How much a counter of a node grows while `work` runs. The metrics may lag, so this waits until
+/// it has grown by `min`.
 fn growth(dev: &Dev, node: &str, counter: &str, min: f64, work: impl FnOnce()) -> f64 {
     let current = || sample(dev, node, counter);
     let before = current();
@@ -122,7 +123,8 @@ fn a_folder_is_read_and_stored_only_where_it_has_changed() {
 #[ignore = "needs root"]
 fn a_start_that_waits_for_storage_can_be_canceled_and_times_out() {
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
-    // The worker has the tree. Its programs are so large that they are fetched only when they are read.
+    // The worker has the tree. Its programs are so large that they are fetched only when they are
+    // read.
     let programs =
         "for n in 1 2 3; do (cat /bin/true; head -c 20M /dev/urandom) > p$n; chmod +x p$n; done";
     in_folder(

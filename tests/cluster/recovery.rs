@@ -5,7 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 
 use crate::support::{Operator, Process, connect, run, until};
 
-/// A server in `a` with these lines at the top of its master's settings, a worker in `w`, and the finished job 1.
+/// A server in `a` with these lines at the top of its master's settings, a worker in `w`, and the
+/// finished job 1.
 fn a_cluster(settings: &str) -> (Operator, Process, Process) {
     let me = Operator::new();
     let mut server = me.start("a", "server init --dir a --name a --address 127.0.0.1");

@@ -10,7 +10,8 @@ use crate::support::{
     Dev, an_image, balance, check_all_lists, path_with_zg, run, shell, typed, until, worker_of,
 };
 
-/// Appends a line to a file on the volume with a secret at every start of the container, then serves the volume over HTTP.
+/// Appends a line to a file on the volume with a secret at every start of the container, then
+/// serves the volume over HTTP.
 const SERVER: &str = "sh /serve";
 const SCRIPT: &str = "echo $WORD >> /data/starts; exec busybox httpd -f -h /data -p $PORT";
 
@@ -102,7 +103,8 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     assert_eq!(dev.node("loadbalancer1")["pid"], balancer);
     dev.zg(&["job", "cancel", &busy]).expect_success();
 
-    // The container's resources are reserved, so a job that needs all CPUs has to wait, even across a restart.
+    // The container's resources are reserved, so a job that needs all CPUs has to wait, even across
+    // a restart.
     let cpus = dev.node("worker1")["cpus"]
         .as_f64()
         .expect("a number")
@@ -180,7 +182,8 @@ fn a_service_on_the_worker_of_another_account_has_an_address_and_says_why_it_fai
     assert!(balance(&dev, "eve").starts_with("9.9") && balance(&dev, "bob").starts_with("10.0"));
 }
 
-/// Runs `examples/research-grid`, which itself checks the results of its jobs and that no money is lost.
+/// Runs `examples/research-grid`, which itself checks the results of its jobs and that no money is
+/// lost.
 #[test]
 #[ignore = "needs root"]
 fn the_research_grid_example_passes_its_checks() {

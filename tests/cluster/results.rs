@@ -573,7 +573,8 @@ fn files_of_a_run_on_a_killed_worker_can_be_read() {
         dev.zg(&["job", "logs", &job]).text() == "log\n"
     });
 
-    // Once a second, a worker records each run in the slot's file `run`. A first byte of 1 marks a valid record.
+    // Once a second, a worker records each run in the slot's file `run`. A first byte of 1 marks a
+    // valid record.
     let slots = || {
         fs::read_dir(dev.cluster.join("worker1/slot"))
             .expect("it reads")

@@ -1,4 +1,5 @@
-//! Resources on real workers: GPUs, labels, pools, the shared memory, limits of accounts, and the reasons for waiting.
+//! Resources on real workers: GPUs, labels, pools, the shared memory, limits of accounts, and the
+//! reasons for waiting.
 //!
 //! The order and the times of starts are tested in `crates/sim/tests/scheduling.rs`.
 
@@ -10,7 +11,8 @@ use serde_json::{Value, json};
 
 use crate::support::{Dev, PATH, Process, an_image, reserve_zeromq, role_command, run, until};
 
-/// The UUID and the minor number of each GPU, in the order of their indexes. The three orders differ.
+/// The UUID and the minor number of each GPU, in the order of their indexes. The three orders
+/// differ.
 const GPUS: [(&str, u32); 6] = [
     ("GPU-f", 2),
     ("GPU-a", 5),
@@ -279,7 +281,8 @@ fn an_account_is_held_to_its_limits() {
         .expect_success();
 }
 
-/// Makes device files that act like `/dev/null`, a CDI file for them, and a program `nvidia-smi` that lists them.
+/// Makes device files that act like `/dev/null`, a CDI file for them, and a program `nvidia-smi`
+/// that lists them.
 fn make_gpus(dev: &Dev) -> tempfile::TempDir {
     // Programs have a `/tmp` of their own.
     let dir = tempfile::Builder::new()

@@ -1,4 +1,5 @@
-//! Secrets: who gets a value, and where it must never appear. `members.rs` replaces all masters that have known one.
+//! Secrets: who gets a value, and where it must never appear. `members.rs` replaces all masters
+//! that have known one.
 
 use std::process::Command;
 

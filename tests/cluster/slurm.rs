@@ -1,4 +1,5 @@
-//! Slurm's commands. `tests/slurm` compares them with a real Slurm, and `tests/tools` runs tools that call them.
+//! Slurm's commands. `tests/slurm` compares them with a real Slurm, and `tests/tools` runs tools
+//! that call them.
 
 use std::collections::BTreeMap;
 use std::fs;

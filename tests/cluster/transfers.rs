@@ -28,7 +28,8 @@ fn cut(dev: &Dev, arguments: &[&str], has_begun: impl Fn(&Child) -> bool) {
     );
 }
 
-/// Bytes that a process has read so far. A put reads its file once for the hash, and again to send it.
+/// Bytes that a process has read so far. A put reads its file once for the hash, and again to send
+/// it.
 fn bytes_read(child: &Child) -> u64 {
     let text = fs::read_to_string(format!("/proc/{}/io", child.id())).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("rchar: "));

@@ -8,7 +8,8 @@ use std::process::Command;
 
 use crate::support::Dev;
 
-/// Creates a directory with every kind of entry that a stored tree supports, all with an old modification time.
+/// Creates a directory with every kind of entry that a stored tree supports, all with an old
+/// modification time.
 fn make(root: &Path) {
     fs::create_dir_all(root.join("sub/empty")).expect("made");
     fs::write(root.join("häuser und\n'wege'"), "names\n").expect("written");

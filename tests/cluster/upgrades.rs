@@ -1,4 +1,5 @@
-//! Upgrades and downgrades, as an operator does them by the manual. The second build is this one with a suffix.
+//! Upgrades and downgrades, as an operator does them by the manual. The second build is this one
+//! with a suffix.
 
 use std::fs;
 use std::path::PathBuf;

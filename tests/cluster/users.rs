@@ -114,7 +114,8 @@ fn a_token_has_the_rights_of_its_account() {
         1
     );
 
-    // A token gives no more rights than its scope, even if it is used to connect to the masters directly.
+    // A token gives no more rights than its scope, even if it is used to connect to the masters
+    // directly.
     dev.zg_as("ann", &["token", "new", "admin"])
         .expect_error(1, &["only operators", "use 'write'"]);
     dev.zg_as("ann", &["token", "new", "--as", "bob"])
@@ -416,7 +417,8 @@ fn programs_run_as_the_unix_user_of_their_owner() {
     dev.zg(&["user", "set-unix-user", "ann", "nobody:65534"])
         .expect_success();
 
-    // Until ann's Unix user owns the directory, her jobs cannot write to it, either directly or with --stdout.
+    // Until ann's Unix user owns the directory, her jobs cannot write to it, either directly or
+    // with --stdout.
     assert_ne!(dev.zg_as("ann", &write).code, Some(0));
     let output = dev.zg_as(
         "ann",

@@ -1,5 +1,5 @@
-//! `finished` means that everything was kept, and `failed` that the program failed: the engine's trouble is never
-//! charged to a chunk.
+//! `finished` means that everything was kept, and `failed` that the program failed: the engine's
+//! trouble is never charged to a chunk.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -180,7 +180,8 @@ fn the_documented_examples_work_with_200_chunks() {
     assert_eq!(dev.zg(&["job", "logs", &each]).text(), numbers);
 }
 
-/// Signals all processes of the worker within 100 ms, the programs first, as Slurm and Kubernetes may do.
+/// Signals all processes of the worker within 100 ms, the programs first, as Slurm and Kubernetes
+/// may do.
 pub fn signal_all(dev: &Dev, rounds: u32) {
     let mark = Mark::new();
     let script = "trap 'exit 0' TERM; sleep 1000 & wait";
@@ -263,7 +264,8 @@ fn a_run_that_survives_the_loss_of_its_worker_counts_no_crash() {
     dev.expect_finished(&job);
 }
 
-/// Stops the only storage node while chunks read their inputs, write their results, and wait to start.
+/// Stops the only storage node while chunks read their inputs, write their results, and wait to
+/// start.
 pub fn stop_storage(dev: &Dev, away: Duration) {
     dev.write(
         "large",

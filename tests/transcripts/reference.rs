@@ -1,4 +1,5 @@
-//! Generates the pages in doc/reference, and checks that they are current. `cargo xtask reference` writes them.
+//! Generates the pages in doc/reference, and checks that they are current. `cargo xtask reference`
+//! writes them.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;

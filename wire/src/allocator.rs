@@ -1,7 +1,8 @@
-//! Allocators: clients that start workers in another system, such as Slurm, when there is work for them.
+//! Allocators: clients that start workers in another system, such as Slurm, when there is work for
+//! them.
 //!
-//! An allocator records its plan with the masters, and renews it while it runs. Until the plan expires, jobs that only
-//! its workers fit are accepted, and wait.
+//! An allocator records its plan with the masters, and renews it while it runs. Until the plan
+//! expires, jobs that only its workers fit are accepted, and wait.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ pub const PLAN_LIFETIME: Duration = Duration::from_secs(60);
 /// The workers that an allocator starts.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct AllocatorPlan {
-    /// Identifies the allocator among those of its account. The names of its allocations begin with it.
+    /// Identifies the allocator among those of its account. The names of its allocations begin with
+    /// it.
     #[bilrost(1)]
     pub name: String,
     /// The other system, such as `slurm`.
@@ -63,7 +65,8 @@ pub struct WorkerDemand {
     /// Number of workers beyond those that are connected.
     #[bilrost(1)]
     pub workers: u64,
-    /// The allocations of this allocator whose workers have registered, each with the worker's name.
+    /// The allocations of this allocator whose workers have registered, each with the worker's
+    /// name.
     #[bilrost(2)]
     pub registered: BTreeMap<String, String>,
     /// The number of a waiting job that would fit, but whose time limit is too long.

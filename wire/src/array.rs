@@ -5,8 +5,8 @@ use crate::encoding::Encoding;
 use crate::tagged::field_as;
 use crate::{DecodeError, Reader, Writer};
 
-/// The numbers of a job's chunks as given by `--array`, such as `1-1000:2%50` or `1,3,5-8`. The chunk with index `i`
-/// has the i-th number of the list.
+/// The numbers of a job's chunks as given by `--array`, such as `1-1000:2%50` or `1,3,5-8`. The
+/// chunk with index `i` has the i-th number of the list.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ArraySpec {
     /// `(first, last, step)` in the order given. No number is listed twice.
@@ -73,7 +73,8 @@ pub enum ArraySpecError {
     Repetition { value: String, why: Repetition },
 }
 
-/// Maximum number of comparisons between overlapping ranges, so that checking a malicious list cannot take long.
+/// Maximum number of comparisons between overlapping ranges, so that checking a malicious list
+/// cannot take long.
 const COMPARISONS_MAX: usize = 100_000;
 
 /// Why an array is refused: a number is, or may be, listed twice.
@@ -86,7 +87,8 @@ pub enum Repetition {
     Unknown,
 }
 
-/// Returns the first number that both ranges contain. Uses the Chinese remainder theorem, because ranges may be long.
+/// Returns the first number that both ranges contain. Uses the Chinese remainder theorem, because
+/// ranges may be long.
 fn first_common_number(a: (u64, u64, u64), b: (u64, u64, u64)) -> Option<u64> {
     let (a, b) = (a.min(b), a.max(b));
     let (divisor, inverse) = divisor_and_inverse(a.2, b.2);
@@ -191,7 +193,8 @@ impl ArraySpec {
     pub(crate) fn check_distinct(&self) -> Result<(), Repetition> {
         let mut parts = self.parts.clone();
         parts.sort_unstable();
-        // Sorted by their first numbers, a range can overlap only with those that have not ended before it starts.
+        // Sorted by their first numbers, a range can overlap only with those that have not ended
+        // before it starts.
         let mut open: Vec<(u64, u64, u64)> = Vec::new();
         let mut comparisons = 0;
         for part in parts {
@@ -255,8 +258,8 @@ impl ArraySpec {
         format!("{:0width$}", self.number(index))
     }
 
-    /// The name of the directory with the results of a chunk. `None` if the job is not an array, because only arrays
-    /// have a directory per chunk.
+    /// The name of the directory with the results of a chunk. `None` if the job is not an array,
+    /// because only arrays have a directory per chunk.
     pub fn directory(&self, index: u32) -> Option<String> {
         (self.count() > 1 || self.number(0) != 0).then(|| self.padded(index))
     }
@@ -279,7 +282,8 @@ impl ArraySpec {
                         (high - low + 1) as u32,
                     ));
                 } else {
-                    // This visits each chunk of the part at most once, so the size of the job bounds the work.
+                    // This visits each chunk of the part at most once, so the size of the job
+                    // bounds the work.
                     let ours = |number: &u64| {
                         (number - first).is_multiple_of(*step) && numbers.index(*number).is_some()
                     };

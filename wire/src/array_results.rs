@@ -1,5 +1,6 @@
-//! The results of an array as one input: a small stored file that lists the job's segments. A worker fetches the
-//! segments and the results on demand, so a job that uses a million results starts as fast as one that uses ten.
+//! The results of an array as one input: a small stored file that lists the job's segments. A
+//! worker fetches the segments and the results on demand, so a job that uses a million results
+//! starts as fast as one that uses ten.
 
 use crate::encoding::{Encoding, encode_fields};
 use crate::segment::SegmentRecord;
@@ -10,8 +11,8 @@ const MAGIC: &[u8] = b"zgarray1\n";
 
 encode_fields! { ArrayResults: job, array, segments; }
 
-/// All results of a job whose chunks have finished. The files of each chunk are in a directory named by its padded
-/// number.
+/// All results of a job whose chunks have finished. The files of each chunk are in a directory
+/// named by its padded number.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ArrayResults {
     pub job: JobId,

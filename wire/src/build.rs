@@ -1,11 +1,13 @@
-//! The names of builds. Only the build that wrote a log entry applies it: see `doc/decisions/0028-builds.md`.
+//! The names of builds. Only the build that wrote a log entry applies it: see
+//! `doc/decisions/0028-builds.md`.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::tagged::field_as;
 
-/// Names the rules of a master, such as `0.1.0+3fa2c1d9e8b7a6f5`: a version, and a hash of the sources.
+/// Names the rules of a master, such as `0.1.0+3fa2c1d9e8b7a6f5`: a version, and a hash of the
+/// sources.
 ///
 /// It is safe to print and to use as a file name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

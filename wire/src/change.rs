@@ -51,7 +51,8 @@ impl JobStep {
     }
 }
 
-/// The body of `share_job`: grants or withdraws read access to the command, logs and files of a job.
+/// The body of `share_job`: grants or withdraws read access to the command, logs and files of a
+/// job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct Sharing {
     #[bilrost(1)]
@@ -89,14 +90,15 @@ pub enum NodeStep {
     /// The node gets work and files again.
     #[bilrost(tag(2), message)]
     Undrain,
-    /// Removes the node and revokes its key. Refused if it has the only copy of a file, unless `are_lost` accepts the
-    /// loss of such files.
+    /// Removes the node and revokes its key. Refused if it has the only copy of a file, unless
+    /// `are_lost` accepts the loss of such files.
     #[bilrost(tag(3), message)]
     Forget { are_lost: bool },
     /// This boot of a worker has shut down and holds no chunks. The worker may come back.
     #[bilrost(tag(4), message)]
     Leave { boot: BootNonce },
-    /// This boot of a worker finishes its running chunks, and then starts the installed program. `Undrain` undoes it.
+    /// This boot of a worker finishes its running chunks, and then starts the installed program.
+    /// `Undrain` undoes it.
     #[bilrost(tag(5), message)]
     Restart { boot: BootNonce },
 }
@@ -139,7 +141,8 @@ pub enum AccessChange {
     /// Creates an invitation, and the account if there is none.
     #[bilrost(1)]
     Invite(NewInvitation),
-    /// Registers a key of the invited person or node. The sender connects with the invitation's key.
+    /// Registers a key of the invited person or node. The sender connects with the invitation's
+    /// key.
     #[bilrost(tag(2), message)]
     Join {
         key: ClientKey,
@@ -162,7 +165,8 @@ pub enum AccessChange {
     },
     #[bilrost(5)]
     AddToken(NewToken),
-    /// Sets the Unix user that runs the programs of an account. `None` = the id that the cluster has allocated.
+    /// Sets the Unix user that runs the programs of an account. `None` = the id that the cluster
+    /// has allocated.
     #[bilrost(tag(6), message)]
     SetUnixUser {
         account: AccountId,
@@ -221,7 +225,8 @@ pub struct NewInvitation {
     /// Time until it expires.
     #[bilrost(5)]
     pub seconds: u64,
-    /// The name of the allocation whose guest worker is invited. Such an invitation admits only guests.
+    /// The name of the allocation whose guest worker is invited. Such an invitation admits only
+    /// guests.
     #[bilrost(6)]
     pub allocation: Option<String>,
 }

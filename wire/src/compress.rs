@@ -2,10 +2,12 @@
 
 use crate::{DecodeError, Reader, Writer};
 
-/// Values are compressed in pieces of this size, so that a damaged length cannot cause a large allocation.
+/// Values are compressed in pieces of this size, so that a damaged length cannot cause a large
+/// allocation.
 const PIECE_SIZE: usize = crate::limit::MIB;
 
-/// Appends the length of `bytes` as a varint, then its pieces, each as a string in the LZ4 block format.
+/// Appends the length of `bytes` as a varint, then its pieces, each as a string in the LZ4 block
+/// format.
 pub fn compress(bytes: &[u8], to: &mut Writer) {
     to.varint(bytes.len() as u64);
     for piece in bytes.chunks(PIECE_SIZE) {

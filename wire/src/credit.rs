@@ -1,8 +1,9 @@
 //! Credit: the free resources of a worker, and what each job holds there.
 //!
-//! A chunk *holds* resources from its arrival until its slot is clean. A *prefetched* chunk holds none: it waits behind
-//! a chunk of the same job, and takes over its resources. Credit describes the worker after it has processed the
-//! commands up to a sequence number, so a load balancer subtracts only what it has sent since.
+//! A chunk *holds* resources from its arrival until its slot is clean. A *prefetched* chunk holds
+//! none: it waits behind a chunk of the same job, and takes over its resources. Credit describes
+//! the worker after it has processed the commands up to a sequence number, so a load balancer
+//! subtracts only what it has sent since.
 
 use crate::resources::WHOLE;
 use crate::{AccountId, DecodeError, Duration, Instant, JobId, Reader, Record, Resources, Writer};
@@ -11,7 +12,8 @@ use crate::{AccountId, DecodeError, Duration, Instant, JobId, Reader, Record, Re
 pub const PREFETCH_TIME: Duration = Duration::from_millis(100);
 /// Maximum number of prefetched chunks of a job on one worker, however short they are.
 pub const PREFETCHED_MAX: u64 = 4096;
-/// Maximum of `Credit::chunks`. Far from the limit of unconfirmed results, the credit does not change with them.
+/// Maximum of `Credit::chunks`. Far from the limit of unconfirmed results, the credit does not
+/// change with them.
 pub const CREDIT_CHUNKS_MAX: u32 = 2 * PREFETCHED_MAX as u32;
 /// Maximum number of programs that run on one worker.
 pub const SLOTS_MAX: u32 = 4096;
@@ -30,12 +32,14 @@ pub struct Credit {
     /// The end of the worker; `None` = it has none.
     #[bilrost(4)]
     pub ends_at: Option<Instant>,
-    /// The last `UNREADABLE_MAX` jobs that the worker could not decode. It holds none of their chunks.
+    /// The last `UNREADABLE_MAX` jobs that the worker could not decode. It holds none of their
+    /// chunks.
     #[bilrost(5)]
     pub unreadable: Vec<JobId>,
 }
 
-/// No more commands than this are unacknowledged, so the credit that acknowledges an assignment lists its job.
+/// No more commands than this are unacknowledged, so the credit that acknowledges an assignment
+/// lists its job.
 pub const UNREADABLE_MAX: usize = 64;
 
 /// The resources of a worker that no chunk holds.
@@ -50,7 +54,8 @@ pub struct WorkerRoom {
     /// Number of further programs that can run.
     #[bilrost(3)]
     pub slots: u32,
-    /// Bytes of `free.memory` that chunks without a memory limit are using. They cannot be reserved.
+    /// Bytes of `free.memory` that chunks without a memory limit are using. They cannot be
+    /// reserved.
     #[bilrost(4)]
     pub memory_in_use: u64,
 }
@@ -85,8 +90,8 @@ pub struct JobCredit {
     /// Arrival of the oldest chunk that is prefetched, or cannot start although it holds resources.
     #[bilrost(6)]
     pub queued_at: Option<Instant>,
-    /// The mean time that a successful chunk takes here, in microseconds. `None` = it is unknown, or most runs have
-    /// been going for longer than `PREFETCH_TIME`.
+    /// The mean time that a successful chunk takes here, in microseconds. `None` = it is unknown,
+    /// or most runs have been going for longer than `PREFETCH_TIME`.
     #[bilrost(7)]
     pub chunk_time_us: Option<u64>,
     /// Number of failed runs. They are counted only until the first success.
@@ -100,7 +105,8 @@ pub struct JobCredit {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ChunkNeed {
     pub resources: Resources,
-    /// False if the job has no memory limit, so that `resources.memory` is only the worker's default.
+    /// False if the job has no memory limit, so that `resources.memory` is only the worker's
+    /// default.
     pub is_memory_reserved: bool,
     pub account: AccountId,
 }
@@ -143,8 +149,8 @@ impl WorkerRoom {
         }
     }
 
-    /// Number of chunks with this need that can start. A fraction of a GPU never spans devices, and a device never
-    /// serves two accounts at once.
+    /// Number of chunks with this need that can start. A fraction of a GPU never spans devices, and
+    /// a device never serves two accounts at once.
     pub fn count_of(&self, need: &ChunkNeed) -> u64 {
         let ChunkNeed {
             resources,
@@ -172,7 +178,8 @@ impl WorkerRoom {
         count
     }
 
-    /// The positions of the devices for a chunk. A fraction goes to the fullest device that has room for it.
+    /// The positions of the devices for a chunk. A fraction goes to the fullest device that has
+    /// room for it.
     pub fn choose_devices(&self, need: &ChunkNeed) -> Vec<u32> {
         let milli = need.resources.gpus_milli;
         if milli == 0 {
@@ -218,7 +225,8 @@ pub struct CreditReport<'a> {
 }
 
 impl<'a> CreditReport<'a> {
-    /// Returns a body that starts with the report and continues with `rest`, and the length of the report.
+    /// Returns a body that starts with the report and continues with `rest`, and the length of the
+    /// report.
     pub fn before(&self, rest: &[u8]) -> (Vec<u8>, u32) {
         let mut to = Writer::new();
         to.varint(self.number).varint(self.clock.0).raw(self.record);
@@ -227,7 +235,8 @@ impl<'a> CreditReport<'a> {
         (to.bytes, length)
     }
 
-    /// Splits a body into the report, which has `length` bytes, and the rest. Without bytes there is no report.
+    /// Splits a body into the report, which has `length` bytes, and the rest. Without bytes there
+    /// is no report.
     pub fn split(body: &'a [u8], length: u32) -> Result<(Option<Self>, &'a [u8]), DecodeError> {
         let cut_off = DecodeError::Body {
             what: "the credit is longer than the body",

@@ -1,4 +1,5 @@
-//! The dense encodings of results, segments and other stored files: fields in a fixed order, without numbers.
+//! The dense encodings of results, segments and other stored files: fields in a fixed order,
+//! without numbers.
 //!
 //! They never change. Everything else is a record (`tagged.rs`).
 
@@ -93,8 +94,8 @@ impl<'a, A: Encoding<'a>, B: Encoding<'a>> Encoding<'a> for (A, B) {
     }
 }
 
-/// Implements `Encoding` for structs, given the fields of each struct in the order in which they are sent. Fields that
-/// are not sent come from the struct after `..`.
+/// Implements `Encoding` for structs, given the fields of each struct in the order in which they
+/// are sent. Fields that are not sent come from the struct after `..`.
 macro_rules! encode_fields {
     ($($type:ident: $($field:ident),* $(, ..$rest:expr)?;)*) => { $(
         impl Encoding<'_> for $type {

@@ -1,4 +1,5 @@
-//! The codes of all errors that nodes, `zg` and the REST API report, except those that the ledger's specification lists.
+//! The codes of all errors that nodes, `zg` and the REST API report, except those that the ledger's
+//! specification lists.
 
 use crate::DecodeError;
 use crate::status::numbered;

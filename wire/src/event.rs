@@ -10,8 +10,8 @@ use crate::{
     NodeId, Reader, Record, WallTime, Writer, choice_record,
 };
 
-/// The first Unix user id that the cluster allocates to accounts; it belongs to the operators. Linux distributions
-/// assign the ids from here to 99,999 neither to users nor to containers.
+/// The first Unix user id that the cluster allocates to accounts; it belongs to the operators.
+/// Linux distributions assign the ids from here to 99,999 neither to users nor to containers.
 pub const USER_ID_FIRST: u32 = 70_000;
 
 /// The account and Unix user that a job runs as.
@@ -19,17 +19,19 @@ pub const USER_ID_FIRST: u32 = 70_000;
 pub struct JobOwner {
     #[bilrost(1)]
     pub account: AccountId,
-    /// Unix user id under which the job's programs run, on workers that run as root; `None` = the worker's own user.
+    /// Unix user id under which the job's programs run, on workers that run as root; `None` = the
+    /// worker's own user.
     #[bilrost(2)]
     pub user_id: Option<u32>,
-    /// Name of this Unix user. `None` = the cluster allocated the id to the account, and no such user has to exist on
-    /// the machine.
+    /// Name of this Unix user. `None` = the cluster allocated the id to the account, and no such
+    /// user has to exist on the machine.
     #[bilrost(3)]
     pub user_name: Option<String>,
 }
 
 impl JobOwner {
-    /// Adjusts the owner for one job: if an operator's job uses the machine's files, it runs as the worker's own user.
+    /// Adjusts the owner for one job: if an operator's job uses the machine's files, it runs as the
+    /// worker's own user.
     pub fn of_job(self, uses_machine: bool) -> Self {
         if self.account.is_operators() && uses_machine {
             Self {
@@ -58,7 +60,8 @@ pub enum LogEvent<'a> {
         #[bilrost(encoding(plainbytes))]
         frame: Cow<'a, [u8]>,
     },
-    /// A graph was accepted. `frame` is its `submit_graph` as received. Its jobs have the numbers after `number`.
+    /// A graph was accepted. `frame` is its `submit_graph` as received. Its jobs have the numbers
+    /// after `number`.
     #[bilrost(tag(11), message)]
     GraphAccepted {
         number: u64,
@@ -74,8 +77,8 @@ pub enum LogEvent<'a> {
         state: ChunkState,
         ranges: Vec<ChunkRange>,
     },
-    /// A worker reported a failure or was lost. This boot of the worker no longer holds any attempt of these chunks up
-    /// to `attempt_max`.
+    /// A worker reported a failure or was lost. This boot of the worker no longer holds any attempt
+    /// of these chunks up to `attempt_max`.
     #[bilrost(tag(3), message)]
     HolderFreed {
         job: JobId,
@@ -109,8 +112,8 @@ pub enum LogEvent<'a> {
     /// A new boot of a node was registered, or the record of the node changed.
     #[bilrost(tag(7), message)]
     NodeRegistered { node: NodeRecord },
-    /// These chunks no longer wait for other jobs. In a job with dependencies, no chunk starts before it is released by
-    /// this event.
+    /// These chunks no longer wait for other jobs. In a job with dependencies, no chunk starts
+    /// before it is released by this event.
     #[bilrost(tag(9), message)]
     ChunksReleased { job: JobId, ranges: Vec<ChunkRange> },
     /// The job's scheduling settings have changed.
@@ -128,8 +131,9 @@ pub enum LogEvent<'a> {
     /// The limits of accounts or the pools of the cluster have changed.
     #[bilrost(tag(13), message)]
     QuotasChanged { quotas: Quotas },
-    /// Snapshots only: a job that has not ended. `ended` has a set of chunks for each terminal state, `attempts` the
-    /// attempts other than 1, and `blocked` the set of chunks that wait for other jobs.
+    /// Snapshots only: a job that has not ended. `ended` has a set of chunks for each terminal
+    /// state, `attempts` the attempts other than 1, and `blocked` the set of chunks that wait for
+    /// other jobs.
     #[bilrost(tag(8), message)]
     JobSnapshot {
         number: u64,

@@ -25,7 +25,8 @@ pub struct Explanation {
     /// The name of the worker that is kept for the job's next chunk.
     #[bilrost(7)]
     pub kept_worker: Option<String>,
-    /// Time until time limits free enough room on some worker, in milliseconds; `None` = they do not.
+    /// Time until time limits free enough room on some worker, in milliseconds; `None` = they do
+    /// not.
     #[bilrost(8)]
     pub room_in_ms: Option<u64>,
     /// Workers on which the job has only failed, and which get one chunk at a time.

@@ -4,7 +4,8 @@ use crate::compress::{compress, decompress};
 use crate::limit::{GRAPH_JOBS_MAX, GRAPH_SIZE_MAX};
 use crate::{DecodeError, Reader, Record, Writer};
 
-/// The body of a `submit_graph`. It is compressed, so an environment that all jobs share takes up space only once.
+/// The body of a `submit_graph`. It is compressed, so an environment that all jobs share takes up
+/// space only once.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct GraphBody {
     /// Display name; may be empty.

@@ -1,10 +1,11 @@
 //! The message header, and how messages grow without breaking older peers.
 //!
-//! A frame consists of a fixed part and a body. The fixed part starts with `generic_message`, whose `header_length` is
-//! the length of the whole fixed part. New fields are only ever appended to it. A receiver accepts any length from the
-//! first size of the message upwards: missing or incomplete fields take their documented default, and unknown bytes are
-//! skipped. So peers of different versions understand each other. Only a request that would enter the masters' log is
-//! refused if it has unknown bytes.
+//! A frame consists of a fixed part and a body. The fixed part starts with `generic_message`, whose
+//! `header_length` is the length of the whole fixed part. New fields are only ever appended to it.
+//! A receiver accepts any length from the first size of the message upwards: missing or incomplete
+//! fields take their documented default, and unknown bytes are skipped. So peers of different
+//! versions understand each other. Only a request that would enter the masters' log is refused if
+//! it has unknown bytes.
 
 use std::fmt;
 
@@ -62,7 +63,8 @@ pub struct GenericMessage {
 const _: () = assert!(size_of::<GenericMessage>() == HEADER_SIZE);
 
 impl GenericMessage {
-    /// Returns the header of `frame`, whatever the rest contains. Admission uses it before the message is decoded.
+    /// Returns the header of `frame`, whatever the rest contains. Admission uses it before the
+    /// message is decoded.
     #[inline(always)]
     pub fn peek(frame: &[u8]) -> Result<&GenericMessage, DecodeError> {
         GenericMessage::ref_from_prefix(frame)
@@ -155,8 +157,9 @@ pub trait FixedPart: Copy + 'static {
     fn request(&self) -> u64;
 
     /// Splits a frame of this kind into its fixed part and its body, and passes both to `message`.
-    // Each kind has its own function: a shared one would save as many registers as the largest kind needs. `message` is
-    // inlined into it, so that each field is written once, directly to its place in the message.
+    // Each kind has its own function: a shared one would save as many registers as the largest kind
+    // needs. `message` is inlined into it, so that each field is written once, directly to its
+    // place in the message.
     #[inline(never)]
     fn decode<'a, M>(
         frame: &'a [u8],
@@ -184,8 +187,8 @@ pub trait FixedPart: Copy + 'static {
     }
 }
 
-/// Decodes a frame from an older sender, which omits the newest fields. Missing and truncated fields get their
-/// defaults.
+/// Decodes a frame from an older sender, which omits the newest fields. Missing and truncated
+/// fields get their defaults.
 #[cold]
 #[inline(never)]
 fn decode_short<'a, T: FixedPart, M>(

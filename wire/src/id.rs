@@ -102,8 +102,8 @@ impl JobId {
         Self(Uuid::now_v7().into_bytes())
     }
 
-    /// Derives an id from the hash of an idempotency key. Such an id can be guessed, so its last bytes identify
-    /// `account`, and masters accept the id only from that account.
+    /// Derives an id from the hash of an idempotency key. Such an id can be guessed, so its last
+    /// bytes identify `account`, and masters accept the id only from that account.
     pub fn keyed(hash: Hash, account: AccountId) -> Self {
         let mut end = Self::NIL;
         end.0[9..12].copy_from_slice(KEYED_MARK);
@@ -116,7 +116,8 @@ impl JobId {
         end.part(hash)
     }
 
-    /// Derives the id of one of a graph's jobs from the graph's id, `self`. Both ids are tied to the same account.
+    /// Derives the id of one of a graph's jobs from the graph's id, `self`. Both ids are tied to
+    /// the same account.
     pub fn part(self, hash: Hash) -> Self {
         let mut bytes = FileId::of(hash).0;
         bytes[9..].copy_from_slice(&self.0[9..]);
@@ -136,15 +137,16 @@ impl JobId {
 }
 
 impl FileId {
-    /// Id of the content with this hash: the first 16 bytes, with version 8 and the variant of RFC 9562.
+    /// Id of the content with this hash: the first 16 bytes, with version 8 and the variant of
+    /// RFC 9562.
     pub fn of(hash: Hash) -> Self {
         let mut bytes = [0; 16];
         bytes.copy_from_slice(&hash.0[..16]);
         Self(Uuid::new_v8(bytes).into_bytes())
     }
 
-    /// True if this id belongs to content with this hash. Only 122 bits are compared; the file record has the whole
-    /// hash.
+    /// True if this id belongs to content with this hash. Only 122 bits are compared; the file
+    /// record has the whole hash.
     pub fn names(self, hash: Hash) -> bool {
         Self::of(hash) == self
     }
@@ -219,8 +221,8 @@ impl fmt::Debug for ClientKey {
     }
 }
 
-/// Identifies one boot of a node: a start counter in the high half, random bits in the low half. Later boots are
-/// greater.
+/// Identifies one boot of a node: a start counter in the high half, random bits in the low half.
+/// Later boots are greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct BootNonce(pub u64);
 
@@ -230,7 +232,8 @@ impl BootNonce {
     /// No boot; less than every real one.
     pub const NONE: Self = Self(0);
 
-    /// `start_counter` starts at 1. `random` distinguishes two nodes that started from clones of the same disk.
+    /// `start_counter` starts at 1. `random` distinguishes two nodes that started from clones of
+    /// the same disk.
     pub fn new(start_counter: u32, random: u32) -> Self {
         Self(u64::from(start_counter) << 32 | u64::from(random))
     }
@@ -254,7 +257,8 @@ pub struct FileAddress {
 }
 
 impl FileAddress {
-    /// This piece without its first `offset` bytes. `None` if nothing remains, or if it is a whole file.
+    /// This piece without its first `offset` bytes. `None` if nothing remains, or if it is a whole
+    /// file.
     pub fn skip(self, offset: u64) -> Option<Self> {
         let (begin, length) = self.piece?;
         (offset < length).then(|| Self {

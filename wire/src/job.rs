@@ -1,8 +1,9 @@
 //! The job body: the part of `submit_job` and `worker_request` after their fixed fields.
 //!
-//! It consists of the program's bytes (none if the spec names the program), the uuids of the input files, the spec,
-//! which describes everything else, and what the masters have added. The same bytes travel from the client through the
-//! log to the load balancer and the worker. Each of them refuses a job with a field that it does not know.
+//! It consists of the program's bytes (none if the spec names the program), the uuids of the input
+//! files, the spec, which describes everything else, and what the masters have added. The same
+//! bytes travel from the client through the log to the load balancer and the worker. Each of them
+//! refuses a job with a field that it does not know.
 
 mod addition;
 mod cache;
@@ -34,7 +35,8 @@ use crate::{DecodeError, FileId, Reader, Record, Writer};
 pub struct JobBody<'a> {
     pub program: &'a [u8],
     pub inputs: &'a [FileId],
-    /// The record of the `JobSpec`. Empty if the sender implements only the original protocol (message kinds 1 to 4).
+    /// The record of the `JobSpec`. Empty if the sender implements only the original protocol
+    /// (message kinds 1 to 4).
     pub spec: &'a [u8],
     /// The record of the `JobAdditions`.
     pub additions: &'a [u8],

@@ -1,11 +1,12 @@
 //! The protocol of Ziggurat: ids, the header, the messages, their layouts and limits.
 //!
-//! This crate contains everything that two roles must agree on byte for byte, and nothing else: no sockets, no clock,
-//! no files. Messages are parsed in place. Decoding never panics, and only the decoding of a body
-//! may allocate.
+//! This crate contains everything that two roles must agree on byte for byte, and nothing else: no
+//! sockets, no clock, no files. Messages are parsed in place. Decoding never panics, and only the
+//! decoding of a body may allocate.
 //!
-//! The protocol extends an original one, called "the seed" in names such as `seed_frame`. The original header and the
-//! four original messages (kinds 1 to 4) keep their layout, so peers that implement only those still work.
+//! The protocol extends an original one, called "the seed" in names such as `seed_frame`. The
+//! original header and the four original messages (kinds 1 to 4) keep their layout, so peers that
+//! implement only those still work.
 
 #![forbid(unsafe_code)]
 

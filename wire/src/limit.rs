@@ -3,14 +3,15 @@
 pub const KIB: usize = 1024;
 pub const MIB: usize = 1024 * KIB;
 
-/// The largest ZeroMQ frame that a socket accepts (`ZMQ_MAXMSGSIZE`): a command, or a block with its header.
+/// The largest ZeroMQ frame that a socket accepts (`ZMQ_MAXMSGSIZE`): a command, or a block with
+/// its header.
 pub const FRAME_SIZE_MAX: usize = 2 * MIB;
 /// The largest piece of file content in one frame: the unit of file transfer.
 pub const BLOCK_SIZE: usize = MIB;
 /// Maximum bytes of a running chunk's output in one answer.
 pub const OUTPUT_READ_SIZE_MAX: usize = 64 * KIB;
-/// Maximum frames in one multipart message: the header, and up to 64 MiB of content in answer to a 41-byte
-/// `file_request`.
+/// Maximum frames in one multipart message: the header, and up to 64 MiB of content in answer to a
+/// 41-byte `file_request`.
 pub const FRAMES_MAX: usize = 1 + 64;
 /// The largest file that is sent whole in answer to a 41-byte `file_request`.
 pub const WHOLE_FILE_SIZE_MAX: u64 = 64 * MIB as u64;
@@ -28,7 +29,8 @@ pub const PROGRAM_SIZE_MAX: usize = MIB;
 pub const INPUTS_MAX: usize = 10_000;
 /// Maximum total size of a job's arguments and environment, in bytes. Linux allows 2 MiB.
 pub const ARGUMENTS_SIZE_MAX: usize = MIB;
-/// Maximum size of a `submit_job`, in bytes. It must fit into a frame together with the header of a `watch_batch`.
+/// Maximum size of a `submit_job`, in bytes. It must fit into a frame together with the header of a
+/// `watch_batch`.
 pub const SUBMIT_SIZE_MAX: usize = FRAME_SIZE_MAX - 64 * KIB;
 /// Maximum labels and pools of a worker, and of those that a job asks for.
 pub const LABELS_MAX: usize = 64;
@@ -46,12 +48,13 @@ pub const NAME_SIZE_MAX: usize = 255;
 pub const TAGS_SIZE_MAX: usize = 2048;
 /// Maximum length of an input's path under the input directory, in bytes.
 pub const PATH_SIZE_MAX: usize = 4096;
-/// Maximum bytes of events in one `watch_batch`. A batch is larger only if a single log entry exceeds the limit.
+/// Maximum bytes of events in one `watch_batch`. A batch is larger only if a single log entry
+/// exceeds the limit.
 pub const WATCH_BATCH_SIZE_MAX: usize = 256 * KIB;
 /// Maximum runs of chunks in one batch of results.
 pub const RESULT_RUNS_MAX: usize = 1024;
-/// Maximum results in one batch; neighbouring chunks with the same result count once. This bounds the cost of finding
-/// the results for a range of chunks, which is a linear search.
+/// Maximum results in one batch; neighbouring chunks with the same result count once. This bounds
+/// the cost of finding the results for a range of chunks, which is a linear search.
 pub const RESULTS_MAX: usize = 4096;
 /// Maximum size of one batch of results, in bytes.
 pub const RESULT_BATCH_SIZE_MAX: usize = 256 * KIB;

@@ -1,5 +1,6 @@
-//! Layout of a log entry: the name of the build that wrote it, then a record with the leader's time stamp and the accepted
-//! requests as received. The place of the name never changes; the record belongs to that build.
+//! Layout of a log entry: the name of the build that wrote it, then a record with the leader's time
+//! stamp and the accepted requests as received. The place of the name never changes; the record
+//! belongs to that build.
 
 use crate::{BuildName, DecodeError, Reader, Record, WallTime, Writer};
 
@@ -32,8 +33,8 @@ pub fn encode_entry<'a>(stamp: WallTime, frames: impl IntoIterator<Item = &'a [u
     .to_record()
 }
 
-/// Returns the time stamp and the requests of an entry, or an error if any part of it is malformed or unknown.
-/// The empty entries of Raft are an error too: they have no stamp.
+/// Returns the time stamp and the requests of an entry, or an error if any part of it is malformed
+/// or unknown. The empty entries of Raft are an error too: they have no stamp.
 pub fn decode_entry(data: &[u8]) -> Result<(WallTime, Vec<&[u8]>), DecodeError> {
     if data.is_empty() {
         return Err(DecodeError::Body {

@@ -1,7 +1,8 @@
 //! The masters that a node or client is connected to, and the one that receives its requests.
 //!
-//! A process starts with the masters in its settings and always keeps them. It adds further masters from the leader's
-//! list of nodes and from `not_leader` errors, and drops those when the leader no longer lists them.
+//! A process starts with the masters in its settings and always keeps them. It adds further masters
+//! from the leader's list of nodes and from `not_leader` errors, and drops those when the leader no
+//! longer lists them.
 
 use std::fmt;
 
@@ -11,8 +12,8 @@ use crate::{ClientKey, PeerId, Role, parse_z85, z85};
 /// Maximum number of masters besides those in the settings.
 pub const MASTERS_LEARNT_MAX: usize = 32;
 
-/// Address of a master's control socket. The text form is the detail of `not_leader`: endpoint and key in Z85,
-/// separated by a space.
+/// Address of a master's control socket. The text form is the detail of `not_leader`: endpoint and
+/// key in Z85, separated by a space.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MasterAddress {
     pub endpoint: String,
@@ -47,8 +48,9 @@ impl fmt::Display for MasterAddress {
     }
 }
 
-/// The masters of a cluster, and the keys that may connect to a node. The node keeps both on disk, so that it can
-/// restart while no master answers, and can find masters that have replaced those in its settings.
+/// The masters of a cluster, and the keys that may connect to a node. The node keeps both on disk,
+/// so that it can restart while no master answers, and can find masters that have replaced those in
+/// its settings.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Contacts {
     pub masters: Vec<MasterAddress>,
@@ -64,7 +66,8 @@ pub enum MasterAction {
         to: PeerId,
         frame: Vec<u8>,
     },
-    /// Connect to a master. The shell then passes the new connection to `MasterLink::on_connecting`.
+    /// Connect to a master. The shell then passes the new connection to
+    /// `MasterLink::on_connecting`.
     Connect {
         address: MasterAddress,
     },
@@ -166,7 +169,8 @@ impl Masters {
             .map(|connection| connection.peer)
     }
 
-    /// Adds the connection to a master. Returns false if it is already connected or there are too many masters.
+    /// Adds the connection to a master. Returns false if it is already connected or there are too
+    /// many masters.
     pub fn insert(&mut self, peer: PeerId, address: MasterAddress) -> bool {
         let is_new = self.is_new(&address);
         if is_new {
@@ -190,8 +194,8 @@ impl Masters {
                 < MASTERS_LEARNT_MAX
     }
 
-    /// Updates the masters from the list of nodes that `leader` sent. Returns actions that disconnect from masters
-    /// which are no longer listed, and connect to new ones.
+    /// Updates the masters from the list of nodes that `leader` sent. Returns actions that
+    /// disconnect from masters which are no longer listed, and connect to new ones.
     pub fn follow(&mut self, listed: &[NodeRecord], leader: PeerId) -> Vec<MasterAction> {
         let listed: Vec<MasterAddress> = listed.iter().filter_map(MasterAddress::of).collect();
         // A new leader may be missing from its own list for a moment.

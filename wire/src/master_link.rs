@@ -1,12 +1,14 @@
 //! A node's connection to the masters: it registers, follows the leader, and learns of new masters.
 //!
-//! Load balancers, storage nodes and workers have one `MasterLink` each. It sends `node_hello` to the leader, or to
-//! every master while no leader is known, until a leader answers with `node_welcome`. Masters that are not the leader
-//! answer with the leader's address. The registration is in the masters' log and survives a change of leader. The node
-//! registers again only if a leader has no record of this boot, or to fetch a newer list of nodes, which comes with the
-//! welcome.
+//! Load balancers, storage nodes and workers have one `MasterLink` each. It sends `node_hello` to
+//! the leader, or to every master while no leader is known, until a leader answers with
+//! `node_welcome`. Masters that are not the leader answer with the leader's address. The
+//! registration is in the masters' log and survives a change of leader. The node registers again
+//! only if a leader has no record of this boot, or to fetch a newer list of nodes, which comes with
+//! the welcome.
 //!
-//! After a restore, masters of two generations may run. The link follows only those of the highest that it has seen.
+//! After a restore, masters of two generations may run. The link follows only those of the highest
+//! that it has seen.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +20,8 @@ use crate::{
     NodeHello, NodeWelcome, PeerId, Record,
 };
 
-/// Initial time until an unanswered hello is repeated. It doubles each time, up to `HELLO_INTERVAL_MAX`.
+/// Initial time until an unanswered hello is repeated. It doubles each time, up to
+/// `HELLO_INTERVAL_MAX`.
 const HELLO_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const HELLO_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// After this many unanswered heartbeats, the node looks for a leader again.
@@ -81,8 +84,8 @@ pub struct MasterLink {
 }
 
 impl MasterLink {
-    /// Starts with the masters in the settings, and the highest generation that an earlier boot has seen.
-    /// `hello.subject` is this node.
+    /// Starts with the masters in the settings, and the highest generation that an earlier boot has
+    /// seen. `hello.subject` is this node.
     pub fn new(
         masters: &[(PeerId, MasterAddress)],
         generation: u64,
@@ -128,7 +131,8 @@ impl MasterLink {
         self.masters.peers()
     }
 
-    /// The key with which load balancers seal assignments; nil until a leader has welcomed this boot.
+    /// The key with which load balancers seal assignments; nil until a leader has welcomed this
+    /// boot.
     pub fn seal_key(&self) -> Hash {
         self.seal_key
     }
@@ -138,8 +142,8 @@ impl MasterLink {
         self.is_registered
     }
 
-    /// True if the cluster was restored since this boot has registered. What the node knows is then wrong, and it must
-    /// start afresh.
+    /// True if the cluster was restored since this boot has registered. What the node knows is then
+    /// wrong, and it must start afresh.
     pub fn is_outdated(&self) -> bool {
         self.is_outdated
     }
@@ -154,8 +158,8 @@ impl MasterLink {
         }
     }
 
-    /// Returns false for a message that the node must ignore, because it may be from a master of another generation.
-    /// Every message has to pass here first.
+    /// Returns false for a message that the node must ignore, because it may be from a master of
+    /// another generation. Every message has to pass here first.
     pub fn screen<A: From<MasterAction>>(
         &mut self,
         from: PeerId,
@@ -263,7 +267,8 @@ impl MasterLink {
         }
     }
 
-    /// Handles a `node_welcome`. Returns its list of nodes, or `None` if it does not answer the current hello.
+    /// Handles a `node_welcome`. Returns its list of nodes, or `None` if it does not answer the
+    /// current hello.
     pub fn on_welcome<A: From<MasterAction>>(
         &mut self,
         from: PeerId,
@@ -365,8 +370,8 @@ impl MasterLink {
         }
     }
 
-    /// Handles a master's claim to be the leader. Returns false if a leader with a higher term is known. The outdated
-    /// leader needs no reply: it learns of the new term through Raft.
+    /// Handles a master's claim to be the leader. Returns false if a leader with a higher term is
+    /// known. The outdated leader needs no reply: it learns of the new term through Raft.
     fn on_leader(&mut self, from: PeerId, term: u64, now: Instant) -> bool {
         if term < self.term {
             return false;

@@ -1,6 +1,7 @@
 //! Queries to the masters. Each is a record that names the type of its answer.
 //!
-//! The table at the end of this file lists them all. An answer contains only what the sender may see.
+//! The table at the end of this file lists them all. An answer contains only what the sender may
+//! see.
 
 use crate::allocator::{AllocatorRecord, WorkerDemand};
 use crate::health::MasterHealth;
@@ -51,7 +52,8 @@ pub trait ListQuestion: Question<Answer = Page<Self::Item>> {
 /// Selects a page of a list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Paging {
-    /// The key at which the page starts, usually `Page::next` of the page before; `None` = the first page.
+    /// The key at which the page starts, usually `Page::next` of the page before; `None` = the
+    /// first page.
     #[bilrost(1)]
     pub start: Option<u64>,
     /// Maximum number of items; `None` = `PAGE_ITEMS_MAX`.
@@ -85,8 +87,8 @@ pub struct Page<T> {
     pub next: Option<u64>,
 }
 
-/// Lists jobs and graphs. The key is the number of the job before the page. Those of other accounts have neither name
-/// nor command.
+/// Lists jobs and graphs. The key is the number of the job before the page. Those of other accounts
+/// have neither name nor command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct ListJobs {
     #[bilrost(1)]
@@ -106,8 +108,8 @@ pub struct GetJob {
     pub job: JobId,
 }
 
-/// Finds a job or a graph by a word: a uuid, a number or `last`, else the name of the sender's newest job or graph that
-/// has it, else the beginning of a uuid. `name:X` is always a name.
+/// Finds a job or a graph by a word: a uuid, a number or `last`, else the name of the sender's
+/// newest job or graph that has it, else the beginning of a uuid. `name:X` is always a name.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct FindJob {
     #[bilrost(1)]
@@ -117,7 +119,8 @@ pub struct FindJob {
     pub is_for_change: bool,
 }
 
-/// Lists the chunks of a job, except those whose records are in a segment. The key is the index of the first chunk.
+/// Lists the chunks of a job, except those whose records are in a segment. The key is the index of
+/// the first chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ListChunks {
     #[bilrost(1)]
@@ -147,8 +150,8 @@ pub struct ListStates {
     pub page: Paging,
 }
 
-/// Lists the runs that left outputs but did not become their chunk's result, by chunk and attempt: earlier attempts
-/// and canceled runs.
+/// Lists the runs that left outputs but did not become their chunk's result, by chunk and attempt:
+/// earlier attempts and canceled runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ListRemains {
     #[bilrost(1)]
@@ -196,8 +199,8 @@ pub enum DefinitionPlace {
 
 choice_record!(DefinitionPlace, 1 - 2);
 
-/// Lists the chunks that run on a worker, as of its last heartbeat, those of the newest jobs first. There is only one
-/// page.
+/// Lists the chunks that run on a worker, as of its last heartbeat, those of the newest jobs first.
+/// There is only one page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ListRunning {
     #[bilrost(1)]
@@ -258,8 +261,8 @@ pub struct CheckShown {
     pub files: Vec<FileId>,
 }
 
-/// For workers: checks which of their cached files still exist. To a worker that serves one account, a file exists only
-/// if that account may read it.
+/// For workers: checks which of their cached files still exist. To a worker that serves one
+/// account, a file exists only if that account may read it.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct CheckStored {
     #[bilrost(tag(1), encoding(packed))]
@@ -353,9 +356,9 @@ pub struct GetDemand {
     pub allocator: String,
 }
 
-/// Lists the newest of the sender's cached jobs that have finished chunks and this name or this command. If there are
-/// too many, those with both are preferred, and then those with the name. None is older than such a job
-/// with `--cache=refresh`. There is only one page.
+/// Lists the newest of the sender's cached jobs that have finished chunks and this name or this
+/// command. If there are too many, those with both are preferred, and then those with the name.
+/// None is older than such a job with `--cache=refresh`. There is only one page.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ListCachedJobs {
     #[bilrost(tag(1), encoding(plainbytes))]
@@ -382,7 +385,8 @@ pub struct GetJobSecrets {
     pub proof: AssignmentProof,
 }
 
-/// For gateways: reads the password with which the image of a task is imported, while that import is under way.
+/// For gateways: reads the password with which the image of a task is imported, while that import
+/// is under way.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct GetRegistryLogin {
     #[bilrost(1)]
@@ -392,8 +396,8 @@ pub struct GetRegistryLogin {
     pub registry: String,
 }
 
-/// Sums the usage that the sender may see: all for an operator, otherwise that of its own jobs, of the projects that it
-/// owns, and on its own nodes.
+/// Sums the usage that the sender may see: all for an operator, otherwise that of its own jobs, of
+/// the projects that it owns, and on its own nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ListUsage {
     #[bilrost(1)]
@@ -480,7 +484,8 @@ pub struct BackupPart {
     pub length: u64,
 }
 
-/// Implements the traits of the queries, and defines `AnyQuestion`. A list has the type of its items in brackets.
+/// Implements the traits of the queries, and defines `AnyQuestion`. A list has the type of its
+/// items in brackets.
 macro_rules! questions {
     (@answer $name:ident [$item:ty]) => {
         questions!(@answer $name (Page<$item>));

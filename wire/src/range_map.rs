@@ -1,4 +1,5 @@
-//! A map from chunks to values. Its size depends on the number of runs of equal values, not on the number of chunks.
+//! A map from chunks to values. Its size depends on the number of runs of equal values, not on the
+//! number of chunks.
 
 use std::collections::BTreeMap;
 
@@ -29,8 +30,8 @@ impl<V: Copy + PartialEq> RangeMap<V> {
         self.runs.is_empty()
     }
 
-    /// True if the runs are not empty, do not overlap, and contain only valid chunks. A map that was read from a record
-    /// must be checked before it is used.
+    /// True if the runs are not empty, do not overlap, and contain only valid chunks. A map that
+    /// was read from a record must be checked before it is used.
     pub fn is_valid(&self) -> bool {
         let mut end_before = 0;
         for (first, (end, _)) in &self.runs {
@@ -118,7 +119,8 @@ impl<V: Copy + PartialEq> RangeMap<V> {
         removed
     }
 
-    /// Sets the value of chunks that have none. The range is not joined with adjacent runs of equal value.
+    /// Sets the value of chunks that have none. The range is not joined with adjacent runs of equal
+    /// value.
     pub fn insert_apart(&mut self, range: ChunkRange, value: V) {
         self.runs.insert(range.first, (range.end(), value));
     }

@@ -1,5 +1,5 @@
-//! The records in message bodies. This file has chunk items, input counters and stored files; the module `answer` has
-//! the answers to queries.
+//! The records in message bodies. This file has chunk items, input counters and stored files; the
+//! module `answer` has the answers to queries.
 
 mod answer;
 mod totals;
@@ -36,7 +36,8 @@ pub mod holding {
     pub const ENDED_BADLY: u8 = 4;
 }
 
-/// Neighbouring chunks of one job and attempt that a worker holds, in inventories and `lost`. 29 bytes.
+/// Neighbouring chunks of one job and attempt that a worker holds, in inventories and `lost`. 29
+/// bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Pod, Zeroable)]
 #[repr(C, packed)]
 pub struct ChunkItem {
@@ -112,7 +113,8 @@ pub struct InputCounts {
     /// Bytes fetched from storage.
     #[bilrost(6)]
     pub bytes_fetched: u64,
-    /// Opens of files whose content had to be fetched. Each is also counted in one of the first two fields.
+    /// Opens of files whose content had to be fetched. Each is also counted in one of the first two
+    /// fields.
     #[bilrost(7)]
     pub opens_missed: u64,
     /// Disk space that the cache uses now, in bytes.
@@ -171,7 +173,8 @@ pub struct NodeInputs {
     pub counts: InputCounts,
 }
 
-/// Proof by a storage node that it stores a file durably: a MAC with the cluster's receipt key. 48 bytes.
+/// Proof by a storage node that it stores a file durably: a MAC with the cluster's receipt key. 48
+/// bytes.
 #[derive(
     Clone,
     Copy,
@@ -210,14 +213,15 @@ pub struct AdmittedKey {
     pub key: ClientKey,
     /// The node that it belongs to; nil for the keys of people.
     pub node: NodeId,
-    /// The account's id in the ledger; `u64::MAX` = the operators', 0 = the key has no account's limits.
+    /// The account's id in the ledger; `u64::MAX` = the operators', 0 = the key has no account's
+    /// limits.
     pub account: U64,
     /// A `Role`; 0 = the key is revoked.
     pub role: u8,
 }
 
-/// Proof that a range of chunks was assigned to a worker: a MAC with the key that masters and load balancers share. 24
-/// bytes.
+/// Proof that a range of chunks was assigned to a worker: a MAC with the key that masters and load
+/// balancers share. 24 bytes.
 #[derive(
     Clone,
     Copy,

@@ -22,8 +22,8 @@ pub fn error_frame(
     error.frame(sender, detail.as_bytes())
 }
 
-/// Builds the `error` that answers a frame which could not be decoded or is not accepted. `None` if the frame is an
-/// `error` itself, so that two peers never answer each other's errors in a loop.
+/// Builds the `error` that answers a frame which could not be decoded or is not accepted. `None` if
+/// the frame is an `error` itself, so that two peers never answer each other's errors in a loop.
 pub fn refusal(sender: NodeId, frame: &[u8], error: DecodeError) -> Option<Vec<u8>> {
     let kind = frame.first().and_then(|number| Kind::from_number(*number));
     if kind == Some(Kind::Error) {

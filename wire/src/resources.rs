@@ -84,7 +84,8 @@ impl Resources {
         }
     }
 
-    /// How many times `need` fits into these amounts. A name that they lack is no limit: it belongs to another pool.
+    /// How many times `need` fits into these amounts. A name that they lack is no limit: it belongs
+    /// to another pool.
     pub fn count_of(&self, need: &Self) -> u64 {
         let count = |amount: u64, each: u64| amount.checked_div(each).unwrap_or(u64::MAX);
         let named = need

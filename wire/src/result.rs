@@ -13,11 +13,12 @@ encode_fields! {
     OutputEntry: name, kind, length, hash, mode, modified_ns, target, holes;
 }
 
-/// The place of a chunk's outputs in a stored file. A bundle consists of its index, standard output, standard error and
-/// the contents of the outputs in the order of the index, without gaps.
+/// The place of a chunk's outputs in a stored file. A bundle consists of its index, standard
+/// output, standard error and the contents of the outputs in the order of the index, without gaps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Bundle {
-    /// The stored file. In a batch of results it is sent as `file_index`; nil until it is looked up.
+    /// The stored file. In a batch of results it is sent as `file_index`; nil until it is looked
+    /// up.
     #[bilrost(1)]
     pub file: FileId,
     /// Position of the file in the list of files of the batch.
@@ -25,7 +26,8 @@ pub struct Bundle {
     pub file_index: u32,
     #[bilrost(3)]
     pub offset: u64,
-    /// Length of the index in bytes; 0 = the chunk wrote only to standard error, or its output files were not kept.
+    /// Length of the index in bytes; 0 = the chunk wrote only to standard error, or its output
+    /// files were not kept.
     #[bilrost(4)]
     pub index_length: u64,
     #[bilrost(5)]
@@ -35,8 +37,8 @@ pub struct Bundle {
     /// Length of all outputs in bytes.
     #[bilrost(7)]
     pub outputs_length: u64,
-    /// Hash by which copies of the chunk are compared; nil unless the job is a copy. It is sent after the results of a
-    /// batch.
+    /// Hash by which copies of the chunk are compared; nil unless the job is a copy. It is sent
+    /// after the results of a batch.
     #[bilrost(8)]
     pub digest: Hash,
 }
@@ -69,8 +71,8 @@ impl Bundle {
         }
     }
 
-    /// Pairs each output in this bundle's index with the address of its stored bytes, or with `None` if the output has
-    /// no stored bytes.
+    /// Pairs each output in this bundle's index with the address of its stored bytes, or with
+    /// `None` if the output has no stored bytes.
     pub fn places<'a>(
         &self,
         outputs: &'a [OutputEntry],
@@ -159,7 +161,8 @@ impl OutputIndex {
         to.bytes
     }
 
-    /// Encodes the index without times, permissions and holes, so that runs with the same outputs give the same bytes.
+    /// Encodes the index without times, permissions and holes, so that runs with the same outputs
+    /// give the same bytes.
     pub fn comparable(&self) -> Vec<u8> {
         let comparable = |output: &OutputEntry| OutputEntry {
             name: output.name.clone(),
@@ -264,8 +267,8 @@ impl ChunkResult {
             .map(|at| WallTime(at.0.saturating_add(self.duration_us)))
     }
 
-    /// Appends the result once for `count` neighbouring chunks that all have it. The start is written relative to
-    /// `base`, see `earliest_start`.
+    /// Appends the result once for `count` neighbouring chunks that all have it. The start is
+    /// written relative to `base`, see `earliest_start`.
     pub fn encode_alike(&self, count: u32, base: WallTime, to: &mut Writer) {
         let plain_exit = self.exit_code == Some(0)
             && self.signal.is_none()
@@ -310,8 +313,8 @@ impl ChunkResult {
         }
     }
 
-    /// Reads a result and the number of neighbouring chunks that have it, at least one. The file of its bundle is
-    /// looked up in `files` by position; it is nil if `files` is empty.
+    /// Reads a result and the number of neighbouring chunks that have it, at least one. The file of
+    /// its bundle is looked up in `files` by position; it is nil if `files` is empty.
     pub fn decode_alike(
         base: WallTime,
         files: &[FileId],

@@ -1,8 +1,9 @@
 //! A batch of results: the body of a `worker_status` with `num_runs` > 0.
 //!
-//! All results of a batch have the same job, state and attempt. The chunks are grouped into runs of neighbours, and
-//! equal results of neighbours are written only once. So a thousand short chunks take a few bytes each, and the
-//! masters' log and memory grow with the number of runs, not of chunks.
+//! All results of a batch have the same job, state and attempt. The chunks are grouped into runs of
+//! neighbours, and equal results of neighbours are written only once. So a thousand short chunks
+//! take a few bytes each, and the masters' log and memory grow with the number of runs, not of
+//! chunks.
 
 use crate::encoding::Encoding;
 use crate::limit::RESULTS_MAX;
@@ -49,7 +50,8 @@ impl Run {
         )
     }
 
-    /// Splits `range` into parts whose chunks have equal results, and returns each part with its result, in order.
+    /// Splits `range` into parts whose chunks have equal results, and returns each part with its
+    /// result, in order.
     pub fn within(
         &self,
         range: ChunkRange,
@@ -63,8 +65,9 @@ impl Run {
     }
 }
 
-/// Builds the part of the body after the seals: the stored files that hold the bundles, a base time, and the runs. If
-/// the job is a copy (see `JobSpec::redundancy`), the digest of each bundle follows.
+/// Builds the part of the body after the seals: the stored files that hold the bundles, a base
+/// time, and the runs. If the job is a copy (see `JobSpec::redundancy`), the digest of each bundle
+/// follows.
 pub fn encode_results(files: &[StoredFile], runs: &[Run]) -> Vec<u8> {
     let results = runs
         .iter()

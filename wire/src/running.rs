@@ -1,7 +1,7 @@
 //! The running chunks of a worker: the body of its heartbeat.
 //!
-//! The body lists the running ranges, then how long each chunk has run and what it uses. It contains durations
-//! instead of start times because the clocks of two machines may differ.
+//! The body lists the running ranges, then how long each chunk has run and what it uses. It
+//! contains durations instead of start times because the clocks of two machines may differ.
 
 use crate::record::{ChunkItem, RunLoad, records_bytes, records_of};
 use crate::{DecodeError, Duration, JobId, Reader, Writer};
@@ -36,7 +36,8 @@ pub fn encode_running(
     to.bytes
 }
 
-/// Returns the running chunks. Workers may omit the durations of the last chunks; these chunks are skipped.
+/// Returns the running chunks. Workers may omit the durations of the last chunks; these chunks are
+/// skipped.
 pub fn decode_running(
     body: &[u8],
     num_items: u32,

@@ -1,8 +1,9 @@
 //! Segments: stored files with the records of neighbouring chunks that have all ended.
 //!
-//! The record of a chunk never changes after the chunk has ended, so the masters move it to storage and free their
-//! memory. A segment contains nothing but the records. Every master therefore creates the same bytes from the same
-//! records, and the hash proves that a stored segment is correct.
+//! The record of a chunk never changes after the chunk has ended, so the masters move it to storage
+//! and free their memory. A segment contains nothing but the records. Every master therefore
+//! creates the same bytes from the same records, and the hash proves that a stored segment is
+//! correct.
 
 use std::collections::BTreeMap;
 
@@ -157,8 +158,8 @@ fn encode_run(
         return;
     }
 
-    // Each run has its own base time, which keeps the offsets small: a job may last for hours, but the chunks of one
-    // run start close together.
+    // Each run has its own base time, which keeps the offsets small: a job may last for hours, but
+    // the chunks of one run start close together.
     let results = run.iter().filter_map(|record| record.result.as_ref());
     let run_base = earliest_start(results);
     to.varint(run_base.map_or(0, |earliest| earliest.0 - base.0 + 1));

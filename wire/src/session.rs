@@ -1,11 +1,13 @@
-//! The body of `session_request`. A session is a command that a user runs beside the program of a chunk.
+//! The body of `session_request`. A session is a command that a user runs beside the program of a
+//! chunk.
 
 use crate::OutputStream;
 
 /// Input for a session, and the request for its output.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct SessionStep {
-    /// Starts the session, unless it has started. Without it, an unknown session is reported as not found.
+    /// Starts the session, unless it has started. Without it, an unknown session is reported as not
+    /// found.
     #[bilrost(1)]
     pub start: Option<SessionCommand>,
     /// `None` = the client has no terminal.

@@ -1,8 +1,8 @@
 //! Generates the types of all messages from the table in `message.rs`.
 //!
-//! Each message has two structs: a plain one for the code, with native integers and ids, and a packed one in the module
-//! `layout`, which is sent. A role decodes a frame into an enum of the messages that it accepts (`ToMaster`,
-//! `ToWorker`, ...), so its `match` lists exactly those.
+//! Each message has two structs: a plain one for the code, with native integers and ids, and a
+//! packed one in the module `layout`, which is sent. A role decodes a frame into an enum of the
+//! messages that it accepts (`ToMaster`, `ToWorker`, ...), so its `match` lists exactly those.
 
 /// Defines the kinds of messages, their structs, `Message`, and the inbound enum of each role.
 macro_rules! messages {
@@ -29,7 +29,8 @@ macro_rules! messages {
                 match self { $(Kind::$kind => $name),* }
             }
 
-            /// The roles that may send this message. Every admitted peer may send the messages of the seed.
+            /// The roles that may send this message. Every admitted peer may send the messages of
+            /// the seed.
             pub fn senders(self) -> &'static [$crate::Role] {
                 match self { $(Kind::$kind => &[$($crate::Role::$sender),*]),* }
             }
@@ -39,7 +40,8 @@ macro_rules! messages {
                 match self { $(Kind::$kind => size_of::<layout::$kind>()),* }
             }
 
-            /// True for the four messages of the seed. A peer whose certificate names no node may send only these.
+            /// True for the four messages of the seed. A peer whose certificate names no node may
+            /// send only these.
             pub fn is_seed_level(self) -> bool {
                 (self as u8) <= 4
             }
@@ -156,7 +158,8 @@ macro_rules! inbound {
         pub enum $name<'a> { $($kind($kind, &'a [u8])),* }
 
         impl<'a> $name<'a> {
-            /// Decodes a frame. The body borrows from the frame. Neither allocates nor panics, whatever the input.
+            /// Decodes a frame. The body borrows from the frame. Neither allocates nor panics,
+            /// whatever the input.
             // Inlined, so that decoding takes one call instead of two.
             #[inline(always)]
             pub fn decode(frame: &'a [u8]) -> Result<Self, $crate::DecodeError> {
@@ -203,8 +206,8 @@ macro_rules! packed {
     };
 }
 
-/// The type of a field in the plain struct. `Field::Value` says the same, but rustc fails on closures that update a
-/// struct with such fields.
+/// The type of a field in the plain struct. `Field::Value` says the same, but rustc fails on
+/// closures that update a struct with such fields.
 macro_rules! plain {
     (Bit16) => {
         bool

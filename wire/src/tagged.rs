@@ -1,8 +1,10 @@
-//! Records: values whose fields are numbered, so that fields can be added without making older bytes unreadable.
+//! Records: values whose fields are numbered, so that fields can be added without making older
+//! bytes unreadable.
 //!
-//! A record is a type that derives `bilrost::Message`. A field with its empty value takes no bytes, so a new field
-//! changes only the records that use it. Numbers are never reused. The fields of an enum's variant are numbered by their
-//! position, so new ones are appended. See `doc/decisions/0017-records.md`.
+//! A record is a type that derives `bilrost::Message`. A field with its empty value takes no bytes,
+//! so a new field changes only the records that use it. Numbers are never reused. The fields of an
+//! enum's variant are numbered by their position, so new ones are appended. See
+//! `doc/decisions/0017-records.md`.
 
 use bilrost::BorrowedMessage;
 
@@ -19,10 +21,12 @@ pub trait Record<'a>: Sized {
     /// The length of `to_record`, in bytes.
     fn record_size(&self) -> usize;
 
-    /// Reads a record and skips fields that this version does not know. Only for answers that are merely displayed.
+    /// Reads a record and skips fields that this version does not know. Only for answers that are
+    /// merely displayed.
     fn from_record_lenient(bytes: &'a [u8]) -> Result<Self, DecodeError>;
 
-    /// Reads a record. Fails unless `bytes` are exactly what this version writes for the value, so no field is lost.
+    /// Reads a record. Fails unless `bytes` are exactly what this version writes for the value, so
+    /// no field is lost.
     fn from_record(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let value = Self::from_record_lenient(bytes)?;
         if value.to_record() != bytes {
@@ -46,8 +50,8 @@ impl<'a, T: BorrowedMessage<'a>> Record<'a> for T {
     }
 }
 
-/// Makes a [`Record`] of an enum that derives `bilrost::Oneof`, given the range of its variants' numbers. A wrong range
-/// does not compile. Bytes without a known variant are an error.
+/// Makes a [`Record`] of an enum that derives `bilrost::Oneof`, given the range of its variants'
+/// numbers. A wrong range does not compile. Bytes without a known variant are an error.
 #[macro_export]
 macro_rules! choice_record {
     ($name:ident $(<$life:lifetime>)?, $($numbers:tt)+) => {
@@ -76,8 +80,8 @@ macro_rules! choice_record {
     };
 }
 
-/// Lets a type be a field of records by converting it to a simpler type. `empty` is the value that takes no bytes, and
-/// `from` returns `None` for an invalid value.
+/// Lets a type be a field of records by converting it to a simpler type. `empty` is the value that
+/// takes no bytes, and `from` returns `None` for an invalid value.
 macro_rules! field_as {
     ($type:ty, $simpler:ty, $encoding:ident, empty $empty:expr, to $to:expr, from $from:expr) => {
         impl bilrost::encoding::Proxiable for $type {

@@ -6,8 +6,8 @@ pub use std::time::Duration;
 
 use crate::tagged::field_as;
 
-/// A point in time of the monotonic clock, in microseconds. Unlike std's `Instant` it can be created by tests and the
-/// simulator.
+/// A point in time of the monotonic clock, in microseconds. Unlike std's `Instant` it can be
+/// created by tests and the simulator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Instant(pub u64);
 
@@ -40,7 +40,8 @@ impl Sub<Duration> for Instant {
     }
 }
 
-/// Microseconds since 1970 UTC, read from the machine's clock or from the leader's time stamp in a log entry.
+/// Microseconds since 1970 UTC, read from the machine's clock or from the leader's time stamp in a
+/// log entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct WallTime(pub u64);
 
@@ -53,8 +54,8 @@ impl WallTime {
         let micros = self.0 % 1_000_000;
         let days = seconds / 86_400;
         let second = seconds % 86_400;
-        // Civil date from days since 1970-01-01 (Howard Hinnant's days_from_civil, inverted): era of 400 years, March
-        // first.
+        // Civil date from days since 1970-01-01 (Howard Hinnant's days_from_civil, inverted): era
+        // of 400 years, March first.
         let z = days + 719_468;
         let era = z / 146_097;
         let day_of_era = z % 146_097;

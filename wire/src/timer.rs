@@ -38,7 +38,8 @@ impl<K: Ord + Copy> TimerTable<K> {
         self.deadlines.values().min().copied()
     }
 
-    /// Removes and returns the earliest timer that is due at `now`. Call it until it returns `None`.
+    /// Removes and returns the earliest timer that is due at `now`. Call it until it returns
+    /// `None`.
     pub fn pop_due(&mut self, now: Instant) -> Option<K> {
         let (timer, _) = self
             .deadlines

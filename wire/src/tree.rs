@@ -4,14 +4,16 @@
 //! "zgtree2\n" | files u32 | entries u32 | names_length u64 | files.. | entries.. | names
 //! ```
 //!
-//! A tree lists the names in a directory, and where the bytes of each file are stored, so a worker can show the
-//! directory without fetching its files. Small files share a stored file, called a pack; each larger one is a stored
-//! file of its own. Entries are in breadth-first order. The children of a directory are neighbours, sorted by name, so
-//! that a name is found by binary search.
+//! A tree lists the names in a directory, and where the bytes of each file are stored, so a worker
+//! can show the directory without fetching its files. Small files share a stored file, called a
+//! pack; each larger one is a stored file of its own. Entries are in breadth-first order. The
+//! children of a directory are neighbours, sorted by name, so that a name is found by binary
+//! search.
 //!
-//! Trees come from clients, so `decode` checks everything once: ranges, names and order. After that no method fails or
-//! panics, even if the bytes change later; the results are then wrong but harmless. Symlinks may lead anywhere, as in
-//! any directory: only programs follow them, with their own rights.
+//! Trees come from clients, so `decode` checks everything once: ranges, names and order. After that
+//! no method fails or panics, even if the bytes change later; the results are then wrong but
+//! harmless. Symlinks may lead anywhere, as in any directory: only programs follow them, with their
+//! own rights.
 
 use zerocopy::little_endian::I64;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -23,12 +25,13 @@ use crate::{FileId, Hash, U16, U32, U64, Writer, bytes_text};
 pub const MAGIC: &[u8; 8] = b"zgtree2\n";
 /// Maximum number of entries, including the root.
 pub const ENTRIES_MAX: usize = 10_000_000;
-/// Maximum nesting depth of directories. Unless their names are very short, paths reach `PATH_SIZE_MAX` first.
+/// Maximum nesting depth of directories. Unless their names are very short, paths reach
+/// `PATH_SIZE_MAX` first.
 pub const DEPTH_MAX: usize = 1024;
 /// Files up to this size are stored in packs.
 pub const PACKED_SIZE_MAX: u64 = 64 * 1024;
-/// Maximum size of a pack. Packs are fetched whole. From a larger stored file, only the ranges that entries refer to
-/// are fetched.
+/// Maximum size of a pack. Packs are fetched whole. From a larger stored file, only the ranges that
+/// entries refer to are fetched.
 pub const PACK_SIZE_MAX: u64 = 8 * MIB as u64;
 /// Maximum size of a tree in bytes: enough for ten million entries with names of moderate length.
 pub const SIZE_MAX: u64 = 2 << 30;
@@ -66,8 +69,8 @@ pub struct Entry {
     reserved: u8,
     /// Position in `Tree::files` of the stored file that holds the content, or `NO_FILE`.
     file: U32,
-    /// File: offset of the bytes in the stored file. Directory: position of the first child. Symlink: offset of the
-    /// target in the name table.
+    /// File: offset of the bytes in the stored file. Directory: position of the first child.
+    /// Symlink: offset of the target in the name table.
     first: U64,
     /// File: bytes. Directory: number of children. Symlink: bytes of the target.
     length: U64,
@@ -122,8 +125,8 @@ impl Entry {
         self.hash
     }
 
-    /// Returns where a file's content is stored: the position in `Tree::files`, and the offset in that stored file.
-    /// `None` if the entry has no content.
+    /// Returns where a file's content is stored: the position in `Tree::files`, and the offset in
+    /// that stored file. `None` if the entry has no content.
     pub fn place(&self) -> Option<(u32, u64)> {
         let has_bytes = self.kind == 0 && self.file.get() != NO_FILE;
         has_bytes.then_some((self.file.get(), self.first.get()))
@@ -381,7 +384,8 @@ impl<B: AsRef<[u8]>> Tree<B> {
             });
         }
 
-        // Position of the next directory's first child, current depth, and position where that depth ends.
+        // Position of the next directory's first child, current depth, and position where that
+        // depth ends.
         let mut next = 1u64;
         let mut depth = 0;
         let mut depth_end = 1u64;
@@ -508,7 +512,8 @@ pub(crate) fn check_name(name: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-/// Builds a tree. Add the children of each directory in the order of the entries, starting with the root.
+/// Builds a tree. Add the children of each directory in the order of the entries, starting with the
+/// root.
 #[derive(Debug)]
 pub struct TreeWriter {
     files: Vec<TreeFile>,
@@ -582,8 +587,8 @@ impl TreeWriter {
         at
     }
 
-    /// Adds a file of `length` bytes with these permission bits, and returns its position. Call `set_content` for it
-    /// later.
+    /// Adds a file of `length` bytes with these permission bits, and returns its position. Call
+    /// `set_content` for it later.
     pub fn add_file(
         &mut self,
         name: &[u8],
@@ -613,7 +618,8 @@ impl TreeWriter {
         };
     }
 
-    /// Sets the hash of a file, and where its bytes are: stored file and offset, or `None` if it is empty.
+    /// Sets the hash of a file, and where its bytes are: stored file and offset, or `None` if it is
+    /// empty.
     pub fn set_content(&mut self, entry: usize, hash: Hash, place: Option<(u32, u64)>) {
         let entry = &mut self.entries[entry];
         entry.hash = hash;

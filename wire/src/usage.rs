@@ -1,4 +1,5 @@
-//! What chunks have held and used, the budgets that limit it, and the projects that it is charged to.
+//! What chunks have held and used, the budgets that limit it, and the projects that it is charged
+//! to.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +10,12 @@ use crate::status::numbered;
 pub const HOUR_US: u64 = 3_600_000_000;
 /// Microseconds in a day. Days begin at midnight UTC, and are numbered from 1970.
 pub const DAY_US: u64 = 24 * HOUR_US;
-/// The longest `--grace` of a paid job, in milliseconds. The fund must still cover it when a run is told to stop.
+/// The longest `--grace` of a paid job, in milliseconds. The fund must still cover it when a run is
+/// told to stop.
 pub const PAID_GRACE_MS_MAX: u64 = 30_000;
 
-/// The sum over some runs, whatever their outcome. A run holds its resources from its start to its end.
+/// The sum over some runs, whatever their outcome. A run holds its resources from its start to its
+/// end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct MeteredUse {
     /// The CPUs that they held, multiplied by microseconds.
@@ -81,8 +84,9 @@ numbered!(
 /// A row of a usage report.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct UsageRecord {
-    /// The user, project or node, the day as `2026-12-27`, or a month that is no longer kept by days as `2026-09`. Empty
-    /// for work without a project, and for nodes that are not counted by name.
+    /// The user, project or node, the day as `2026-12-27`, or a month that is no longer kept by
+    /// days as `2026-09`. Empty for work without a project, and for nodes that are not counted by
+    /// name.
     #[bilrost(1)]
     pub name: String,
     /// The owner of a node; `None` for the cluster's nodes, and in other reports.

@@ -1,5 +1,5 @@
-//! The environment variables of Ziggurat. doc/reference/variables.md is generated from this list, and a test compares
-//! it with the code.
+//! The environment variables of Ziggurat. doc/reference/variables.md is generated from this list,
+//! and a test compares it with the code.
 
 /// Headings, each with the names and meanings of its variables.
 #[rustfmt::skip]
@@ -55,7 +55,8 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
     ]),
 ];
 
-/// True for the variables above that begin with `ZG_`. They are no part of a job's work, even if it sets them.
+/// True for the variables above that begin with `ZG_`. They are no part of a job's work, even if it
+/// sets them.
 pub fn is_ours(name: &[u8]) -> bool {
     let mut listed = GROUPS.iter().flat_map(|(_, variables)| *variables);
     name.starts_with(b"ZG_") && listed.any(|(listed, _)| listed.as_bytes() == name)

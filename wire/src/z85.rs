@@ -1,4 +1,5 @@
-//! Keys as text in Z85 (ZeroMQ RFC 32). libzmq's own decoder accepts characters that are not Z85, so it is not used.
+//! Keys as text in Z85 (ZeroMQ RFC 32). libzmq's own decoder accepts characters that are not Z85,
+//! so it is not used.
 
 const DIGITS: &[u8; 85] =
     b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ.-:+=^!/*?&<>()[]{}@%$#";

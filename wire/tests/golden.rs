@@ -1,4 +1,5 @@
-//! The exact bytes of the messages of the original protocol (the "seed"), and compatibility with older and newer peers.
+//! The exact bytes of the messages of the original protocol (the "seed"), and compatibility with
+//! older and newer peers.
 
 use wire::record::InputCounts;
 use wire::{

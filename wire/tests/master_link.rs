@@ -211,7 +211,8 @@ fn connections_follow_the_list_of_masters_but_configured_masters_stay() {
     node.waits(Duration::ZERO);
     assert_eq!(node.is_welcomed(1, 1, 1, &[1, 3]), ["connect tcp://m3:1"]);
     assert_eq!(node.connects(3, address(3)), [""; 0]);
-    // The new master becomes the leader. The node sends a hello only once the leader's node list is newer.
+    // The new master becomes the leader. The node sends a hello only once the leader's node list is
+    // newer.
     node.receives_heartbeat(3, 2, 1, true);
     assert_eq!(
         (node.leader(), node.waits(Duration::ZERO)),

@@ -1,4 +1,5 @@
-//! Golden bytes of records. If one of these tests fails, stored jobs or messages of other versions become unreadable.
+//! Golden bytes of records. If one of these tests fails, stored jobs or messages of other versions
+//! become unreadable.
 //!
 //! A new field needs no change here: with its empty value it takes no bytes.
 
@@ -270,7 +271,8 @@ fn an_event_keeps_its_bytes() {
 fn a_spec_with_an_unknown_field_is_refused() {
     let newer = [a_full_spec().to_record(), NEWER_FIELD.into()].concat();
     assert_eq!(JobSpec::from_record(&newer), Err(DecodeError::UnknownField));
-    // The same inside a subject: field 4 is the command, and its last field is followed by a newer one.
+    // The same inside a subject: field 4 is the command, and its last field is followed by a newer
+    // one.
     let nested = [&[4 << 2 | 1, NEWER_FIELD.len() as u8][..], &NEWER_FIELD].concat();
     assert!(JobSpec::from_record_lenient(&nested).is_ok());
     assert_eq!(

@@ -1,4 +1,5 @@
-//! Tests that trees have the expected bytes, that invalid trees are refused, and that a decoded tree never panics.
+//! Tests that trees have the expected bytes, that invalid trees are refused, and that a decoded
+//! tree never panics.
 
 use wire::tree::{EntryKind, PACK_SIZE_MAX, Tree, TreeError, TreeWriter};
 use wire::{Hash, hex};
@@ -6,7 +7,8 @@ use wire::{Hash, hex};
 const HASH: Hash = Hash([0xaa; 32]);
 const PACK: Hash = Hash([0xbb; 32]);
 
-/// A tree with the directory `a`, the executable `a/x`, the symlink `b` to `a/x`, and the empty file `c`.
+/// A tree with the directory `a`, the executable `a/x`, the symlink `b` to `a/x`, and the empty
+/// file `c`.
 fn a_tree() -> TreeWriter {
     let mut to = TreeWriter::new(1);
     let pack = to.add_stored(PACK, 9);
@@ -62,7 +64,8 @@ fn a_tree_has_these_bytes() {
             ("0200", _) => 0o777,
             _ => 0o755,
         };
-        // The lower half of the last word holds the nanoseconds of the modification time, which are 0 here.
+        // The lower half of the last word holds the nanoseconds of the modification time, which are
+        // 0 here.
         let numbers = [first, length, mtime, mode << 32].map(word).concat();
         format!("{}{name_length}{kind}{file}{numbers}{hash}", word(name))
     };
@@ -121,7 +124,8 @@ fn a_tree_can_be_read() {
     );
 }
 
-/// Builds and decodes a tree with the symlinks `in_root` in its root and the symlinks `in_d` in its directory `d`.
+/// Builds and decodes a tree with the symlinks `in_root` in its root and the symlinks `in_d` in its
+/// directory `d`.
 fn links(in_root: &[(&str, &str)], in_d: &[(&str, &str)]) -> Result<(), TreeError> {
     let mut to = TreeWriter::new(0);
     to.open_directory(0);

@@ -1,8 +1,9 @@
 //! The command line of `zg-worker` and `zg worker`.
 //!
-//! The worker starts its own executable again for its helper processes: `zg-worker slot` runs programs in one slot,
-//! `zg-worker watch` is the watchdog of the mount, `zg-worker container` stands in for a container that runs in a
-//! Docker Engine, and `zg-worker transfer` is the program of transfers.
+//! The worker starts its own executable again for its helper processes: `zg-worker slot` runs
+//! programs in one slot, `zg-worker watch` is the watchdog of the mount, `zg-worker container`
+//! stands in for a container that runs in a Docker Engine, and `zg-worker transfer` is the program
+//! of transfers.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -48,11 +49,12 @@ pub struct WorkerOptions {
     /// Their programs can then read and write all files of that user.
     #[arg(long)]
     pub trust_all_accounts: bool,
-    /// Run as a guest in another system's allocation [default when joining inside a Slurm or PBS job]
+    /// Run as a guest in another system's allocation [default when joining inside a Slurm or PBS
+    /// job]
     ///
-    /// A guest offers what its allocation has, stops shortly before the allocation ends, and leaves when it is idle or
-    /// has had no masters for 5 minutes. It keeps its files in a temporary directory, below --dir if that is given.
-    /// The masters forget it and its key when it leaves.
+    /// A guest offers what its allocation has, stops shortly before the allocation ends, and leaves
+    /// when it is idle or has had no masters for 5 minutes. It keeps its files in a temporary
+    /// directory, below --dir if that is given. The masters forget it and its key when it leaves.
     #[arg(long)]
     pub guest: bool,
     /// Do not run as a guest, even inside a Slurm or PBS job
@@ -159,7 +161,8 @@ pub fn command() -> Command {
         .long_about(None)
 }
 
-/// Runs a worker or one of its helper processes, with the arguments that follow the name of the program.
+/// Runs a worker or one of its helper processes, with the arguments that follow the name of the
+/// program.
 pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
     match &arguments[..] {
         [word] if word == "slot" => sandbox::process::run(),
@@ -257,8 +260,8 @@ fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError
 fn contain(what: &OsStr, socket: &Path, name: &str) -> ExitCode {
     if what == "run" {
         let Some(code) = image::engine::run(socket, name) else {
-            // The container's program was killed. Die by SIGKILL too, so that the slot process reports the correct
-            // cause.
+            // The container's program was killed. Die by SIGKILL too, so that the slot process
+            // reports the correct cause.
             let _ = rustix::process::kill_process(
                 rustix::process::getpid(),
                 rustix::process::Signal::KILL,

@@ -29,13 +29,15 @@ pub struct Config {
     pub certificate: PathBuf,
     /// Address of a control socket. Default: it accepts no connections.
     pub bind: Option<String>,
-    /// Host name or IP address at which other machines reach it. Default: the host in `bind`; if that is `0.0.0.0`, the
-    /// address from which it reaches the masters, found at each start.
+    /// Host name or IP address at which other machines reach it. Default: the host in `bind`; if
+    /// that is `0.0.0.0`, the address from which it reaches the masters, found at each start.
     #[serde(default, deserialize_with = "node::settings::optional_host")]
     pub address: Option<String>,
-    /// Directory with the public certificates (`*.key`) of peers to admit besides those that the masters list.
+    /// Directory with the public certificates (`*.key`) of peers to admit besides those that the
+    /// masters list.
     pub certificates_dir: Option<PathBuf>,
-    /// The whole address that others connect to, if the port differs from that in `bind` too. Overrides `address`.
+    /// The whole address that others connect to, if the port differs from that in `bind` too.
+    /// Overrides `address`.
     pub endpoint: Option<String>,
     /// Address at which it serves `/metrics`, such as `127.0.0.1:9100`. Default: none.
     pub metrics: Option<SocketAddr>,
@@ -99,7 +101,8 @@ pub struct Config {
     /// Whether programs run in a sandbox. Without one, they see the machine and each other.
     #[serde(default = "enabled")]
     pub sandbox: bool,
-    /// Whether it serves all accounts even if their programs run as the worker's own user; also `--trust-all-accounts`.
+    /// Whether it serves all accounts even if their programs run as the worker's own user; also
+    /// `--trust-all-accounts`.
     #[serde(default)]
     pub trust_all_accounts: bool,
     /// Further files and directories that programs in a sandbox must not see.
@@ -123,7 +126,8 @@ pub struct Config {
     /// With less free disk space, no program starts, and the run that uses the most is killed.
     #[serde(default = "free_bytes_min")]
     pub free_bytes_min: u64,
-    /// The masters to contact first. `ZG_MASTERS` overrides them. Further masters are found automatically.
+    /// The masters to contact first. `ZG_MASTERS` overrides them. Further masters are found
+    /// automatically.
     #[serde(default)]
     pub masters: Vec<Server>,
     /// For a worker without masters: the load balancers to connect to.

@@ -1,4 +1,5 @@
-//! A guest worker, which runs in an allocation of another system: its size, its end, its name and its directory.
+//! A guest worker, which runs in an allocation of another system: its size, its end, its name and
+//! its directory.
 
 use std::fs::{self, File};
 use std::io;
@@ -23,7 +24,8 @@ const DIR_PREFIX: &str = "zg-guest-";
 /// Locked while the guest of a directory runs.
 const LOCK: &str = "running";
 
-/// How long a guest runs in an allocation with this much time left. The rest is for returning its chunks.
+/// How long a guest runs in an allocation with this much time left. The rest is for returning its
+/// chunks.
 pub fn working_time(left: Duration) -> Duration {
     left - (left / 10).min(Duration::from_secs(60))
 }
@@ -77,7 +79,8 @@ impl BatchJob {
             });
         };
 
-        // The batch script has the job's whole share of its node. A task of srun shares that with the step's others.
+        // The batch script has the job's whole share of its node. A task of srun shares that with
+        // the step's others.
         let on_node = cpus_of(&["SLURM_CPUS_ON_NODE"]);
         let is_one_of_several = number("SLURM_STEP_NUM_TASKS") > number("SLURM_STEP_NUM_NODES");
         let cpus = if is_one_of_several {
@@ -166,7 +169,8 @@ pub(crate) fn name(job: Option<&BatchJob>) -> String {
     format!("{}-{id}", host_name())
 }
 
-/// Fills in the size and the end of a guest. What the settings or options give wins, but its end is never later.
+/// Fills in the size and the end of a guest. What the settings or options give wins, but its end is
+/// never later.
 pub(crate) fn fit(config: &mut Config, job: Option<&BatchJob>) -> Result<(), String> {
     // Without a setting, the worker counts the CPUs that its affinity and its control groups allow.
     config.slots = config.slots.or(job.and_then(|job| job.cpus));
@@ -211,7 +215,8 @@ pub(crate) struct GuestDir {
 }
 
 impl GuestDir {
-    /// Creates one below `parent`, or below `$TMPDIR`. Also removes those that killed guests have left there.
+    /// Creates one below `parent`, or below `$TMPDIR`. Also removes those that killed guests have
+    /// left there.
     pub(crate) fn create(parent: Option<&Path>) -> Result<Self, String> {
         let parent = parent.map_or_else(std::env::temp_dir, Path::to_owned);
         let create = || -> io::Result<Self> {
@@ -223,7 +228,8 @@ impl GuestDir {
             ));
             fs::DirBuilder::new().mode(0o700).create(&path)?;
 
-            // The file gets its name once it is locked, so that no other guest takes this directory for abandoned.
+            // The file gets its name once it is locked, so that no other guest takes this directory
+            // for abandoned.
             let fresh = path.join("new");
             let named = path.join(format!("{LOCK}-{}", host_name()));
             let lock = File::create(&fresh)?;
@@ -248,7 +254,8 @@ impl GuestDir {
         ProcessDir(self.path.join("worker"))
     }
 
-    /// Where an ordinary user mounts inputs. `$XDG_RUNTIME_DIR` of a batch job usually exists only on the login node.
+    /// Where an ordinary user mounts inputs. `$XDG_RUNTIME_DIR` of a batch job usually exists only
+    /// on the login node.
     pub(crate) fn mount_dir(&self) -> Option<PathBuf> {
         (!rustix::process::geteuid().is_root()).then(|| self.path.join("mount"))
     }
@@ -262,8 +269,8 @@ impl Drop for GuestDir {
     }
 }
 
-/// Removes the directories of this user's guests on this machine that no longer run. A shared file system may not
-/// show the locks of other machines.
+/// Removes the directories of this user's guests on this machine that no longer run. A shared file
+/// system may not show the locks of other machines.
 fn remove_abandoned(parent: &Path) {
     let user = rustix::process::geteuid().as_raw();
     let lock = format!("{LOCK}-{}", host_name());

@@ -1,6 +1,7 @@
 //! The worker role: runs programs in slots and reports their results.
 //!
-//! A worker talks to load balancers, masters and storage nodes. It never decides which chunk runs where.
+//! A worker talks to load balancers, masters and storage nodes. It never decides which chunk runs
+//! where.
 
 pub mod command_line;
 pub mod config;

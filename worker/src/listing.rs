@@ -1,9 +1,9 @@
-//! Lists the results of an array job that another job uses as an input. Listing happens on demand, when a program
-//! accesses the results.
+//! Lists the results of an array job that another job uses as an input. Listing happens on demand,
+//! when a program accesses the results.
 //!
-//! The input is a list of the array job's segments, which are stored files with the records of its chunks. Each record
-//! points to the chunk's bundle (its packed outputs), and the bundle's index lists the output files. Records and
-//! indexes are read one page of neighbouring chunks at a time.
+//! The input is a list of the array job's segments, which are stored files with the records of its
+//! chunks. Each record points to the chunk's bundle (its packed outputs), and the bundle's index
+//! lists the output files. Records and indexes are read one page of neighbouring chunks at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -49,7 +49,8 @@ const PROVEN_MAX: usize = 65_536;
 type StoredPiece = (FileId, Option<(u64, u64)>);
 
 impl Listing {
-    /// Decodes the content of `file`. Returns `None` if it is not a list of segments but, for example, a tree.
+    /// Decodes the content of `file`. Returns `None` if it is not a list of segments but, for
+    /// example, a tree.
     pub fn decode(file: FileId, bytes: &[u8]) -> Option<Result<Self, DecodeError>> {
         let results = ArrayResults::decode(bytes)?;
         Some(results.map(|results| Self {
@@ -202,8 +203,8 @@ pub fn outputs_of_all(
     Ok(outputs)
 }
 
-/// Builds a tree of these results. Sparse results must already be in the cache, or be restored when a program opens
-/// them.
+/// Builds a tree of these results. Sparse results must already be in the cache, or be restored when
+/// a program opens them.
 pub fn compose(found: &[Placed], from: &StoredReader<'_>) -> Result<Vec<u8>, InputError> {
     let placed = found.iter().map(|(path, entry, place)| PlacedResult {
         path,
@@ -223,8 +224,8 @@ pub fn compose(found: &[Placed], from: &StoredReader<'_>) -> Result<Vec<u8>, Inp
 
 /// Writes a result to the cache as a separate file, unless it is already there.
 ///
-/// The hash is the claim of another worker, and might be that of somebody else's cached file. So the stored data must
-/// prove it in any case.
+/// The hash is the claim of another worker, and might be that of somebody else's cached file. So
+/// the stored data must prove it in any case.
 pub fn restore(
     entry: &OutputEntry,
     place: Option<FileAddress>,
@@ -266,7 +267,8 @@ pub fn restore(
     Ok(())
 }
 
-/// Passes the content of a result to `write`, with zeros for its holes. Fails if it does not match its hash.
+/// Passes the content of a result to `write`, with zeros for its holes. Fails if it does not match
+/// its hash.
 fn read_with_holes(
     entry: &OutputEntry,
     place: Option<FileAddress>,
@@ -338,7 +340,8 @@ impl ComposeTree for WorkerComposer<'_> {
         self.from.describe(file).map(Some)
     }
 
-    /// Stores nothing: `Listing::restore` rebuilds a sparse result in the cache when a program opens it.
+    /// Stores nothing: `Listing::restore` rebuilds a sparse result in the cache when a program
+    /// opens it.
     fn store_again(&mut self, position: usize) -> Result<(Hash, u64), InputError> {
         let entry = self.results[position].entry;
         Ok((entry.hash, entry.length))

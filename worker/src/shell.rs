@@ -1,8 +1,8 @@
 //! Runs a worker: passes events to the core and performs its actions.
 //!
-//! One thread owns the core, the endpoint and the slots. It leaves slow work to helper threads, which fetch inputs
-//! (stagers), store outputs (uploader) and delete leftover files (sweeper). `inputs`, `runs` and `outputs` each
-//! have their own state; the other modules serve all three.
+//! One thread owns the core, the endpoint and the slots. It leaves slow work to helper threads,
+//! which fetch inputs (stagers), store outputs (uploader) and delete leftover files (sweeper).
+//! `inputs`, `runs` and `outputs` each have their own state; the other modules serve all three.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -194,7 +194,8 @@ struct Shell {
 }
 
 impl Shell {
-    /// Returns the chunks, lets the programs end, and waits a limited time until their remains are stored.
+    /// Returns the chunks, lets the programs end, and waits a limited time until their remains are
+    /// stored.
     fn wind_down(&mut self) -> Result<(), ShellError> {
         self.step(Event::Stop)?;
         while self.core.running_count() > 0 {
@@ -226,7 +227,8 @@ impl Shell {
         } = self;
         drop(runs);
 
-        // A worker that restarts stays registered, so that it is shown as lost if it does not come back.
+        // A worker that restarts stays registered, so that it is shown as lost if it does not come
+        // back.
         let notices = if must_restart && !stop.requested() {
             core.stopped_notices()
         } else {
@@ -260,7 +262,8 @@ impl Shell {
             .wait_with(deadline, Some(self.runs.slots.as_fd()));
         self.now = self.clock.now();
 
-        // This comes before all timers, which would release the results that the signal puts in doubt.
+        // This comes before all timers, which would release the results that the signal puts in
+        // doubt.
         if self.stop.requested() {
             self.step(Event::Stop)?;
         }

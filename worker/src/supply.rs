@@ -1,9 +1,9 @@
-//! Fetches files from storage into the cache, block by block. One thread owns the connections and the state machine
-//! `content::Supply`; other threads verify and write blocks.
+//! Fetches files from storage into the cache, block by block. One thread owns the connections and
+//! the state machine `content::Supply`; other threads verify and write blocks.
 //!
-//! Requests never block. Each has a callback, which the supply thread calls when the data has arrived, passing the
-//! newest block if it is in memory. This lets a few threads serve a thousand programs. Callers that can wait use
-//! `fetch`.
+//! Requests never block. Each has a callback, which the supply thread calls when the data has
+//! arrived, passing the newest block if it is in memory. This lets a few threads serve a thousand
+//! programs. Callers that can wait use `fetch`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -39,8 +39,8 @@ use recent::Recent;
 const FILLERS: usize = 2;
 /// Requests that may be queued. Further requests fail.
 const REQUESTS_MAX: usize = 16_384;
-/// Tasks that may be queued for the fillers. The supply thread keeps the rest: a few blocks, and at most one other
-/// task per file.
+/// Tasks that may be queued for the fillers. The supply thread keeps the rest: a few blocks, and at
+/// most one other task per file.
 const TASKS_MAX: usize = 64;
 /// Messages handled per turn.
 const MESSAGES_PER_TURN_MAX: usize = 32;
@@ -74,7 +74,8 @@ enum Request {
     Heartbeat,
 }
 
-/// A handle to the supply thread, for any other thread. The thread exits when the last handle is dropped.
+/// A handle to the supply thread, for any other thread. The thread exits when the last handle is
+/// dropped.
 #[derive(Clone)]
 pub struct Supplier(Arc<SupplierInner>);
 
@@ -157,8 +158,9 @@ impl Supplier {
         Ok(Self(Arc::new(inner)))
     }
 
-    /// Requests data, and calls `then` once the cache has it, or with an error after `timeout` without data. `then`
-    /// runs on the supply thread and must not block. If too many requests are waiting, it is called immediately.
+    /// Requests data, and calls `then` once the cache has it, or with an error after `timeout`
+    /// without data. `then` runs on the supply thread and must not block. If too many requests are
+    /// waiting, it is called immediately.
     pub fn request(
         &self,
         wanted: Wanted,
@@ -180,8 +182,8 @@ impl Supplier {
         }
     }
 
-    /// Sends a request, waits for the answer, and returns the length of the file. Must not be called on a thread that
-    /// other requests depend on.
+    /// Sends a request, waits for the answer, and returns the length of the file. Must not be
+    /// called on a thread that other requests depend on.
     pub fn fetch(
         &self,
         wanted: Wanted,
@@ -202,7 +204,8 @@ impl Supplier {
         loop {
             match rx.recv_timeout(wait) {
                 Ok(answer) => return answer,
-                // The supply thread still responds and has not failed the request, so data is arriving slowly.
+                // The supply thread still responds and has not failed the request, so data is
+                // arriving slowly.
                 Err(mpsc::RecvTimeoutError::Timeout) if self.send_heartbeat() < UNANSWERED_MAX => {
                     wait = HEARTBEAT_INTERVAL
                 }
@@ -216,8 +219,8 @@ impl Supplier {
         }
     }
 
-    /// Reports that a read from an incomplete file was served from the cache, so that the following blocks can be
-    /// fetched ahead.
+    /// Reports that a read from an incomplete file was served from the cache, so that the following
+    /// blocks can be fetched ahead.
     pub fn touched(&self, file: FileId, offset: u64, length: u64) {
         self.send(Request::Step(SupplyEvent::Touched {
             file,
@@ -236,7 +239,8 @@ impl Supplier {
         self.send(Request::Step(SupplyEvent::Forgotten { file }));
     }
 
-    /// Lets the next read of a file that had wrong data ask storage again, instead of failing at once.
+    /// Lets the next read of a file that had wrong data ask storage again, instead of failing at
+    /// once.
     pub fn retry_damaged(&self) {
         self.send(Request::RetryDamaged);
     }
@@ -246,7 +250,8 @@ impl Supplier {
         self.send(Request::Holders(addresses));
     }
 
-    /// Sends a heartbeat request to the supply thread. Returns how many previous ones in a row are unanswered.
+    /// Sends a heartbeat request to the supply thread. Returns how many previous ones in a row are
+    /// unanswered.
     pub fn send_heartbeat(&self) -> u64 {
         let unanswered = self.0.unanswered_heartbeats.fetch_add(1, Ordering::Relaxed);
         self.send(Request::Heartbeat);
@@ -263,8 +268,8 @@ impl Supplier {
         self.0.recent.find(file, offset)
     }
 
-    /// Frees a block that was read to its end, so that the next block reuses the memory while it is still in the CPU
-    /// cache.
+    /// Frees a block that was read to its end, so that the next block reuses the memory while it is
+    /// still in the CPU cache.
     pub fn free_block(&self, block: &Arc<Block>) {
         self.0.recent.remove(block);
     }
@@ -432,7 +437,8 @@ impl SupplyThread {
         );
     }
 
-    /// Drops the progress of a file that the cache has evicted. It is fetched again only if a request waits for it.
+    /// Drops the progress of a file that the cache has evicted. It is fetched again only if a
+    /// request waits for it.
     fn check_eviction(&mut self, file: FileId) {
         if self
             .open
@@ -513,7 +519,8 @@ impl SupplyThread {
         );
     }
 
-    /// Handles a whole file from a peer that knows only the original protocol. It may begin in the first frame.
+    /// Handles a whole file from a peer that knows only the original protocol. It may begin in the
+    /// first frame.
     fn on_bare_response(&mut self, from: PeerId, file: FileId, content: [&[u8]; 2]) {
         let requests = self.supply.open_requests(from, file);
         if requests.is_empty() {
@@ -572,7 +579,8 @@ impl SupplyThread {
     }
 
     fn send(&mut self, to: PeerId, message: &impl FixedPart, body: &[u8]) {
-        // A lost request for data is repeated after a timeout, and one for a check after the next wrong data.
+        // A lost request for data is repeated after a timeout, and one for a check after the next
+        // wrong data.
         let _ = self
             .endpoint
             .send(to, message.frame(self.endpoint.node(), body));
@@ -689,7 +697,8 @@ impl SupplyThread {
         let file = waiting.wanted.file;
         let is_here = match waiting.need {
             NeededData::Range { offset, length } => self.open.get(&file).is_some_and(|cached| {
-                // Called for its side effect: it detects whether the file was removed or changed meanwhile.
+                // Called for its side effect: it detects whether the file was removed or changed
+                // meanwhile.
                 let _ = cached.is_sealed();
                 cached.holds(offset, length)
             }),

@@ -1,10 +1,10 @@
 //! The watchdog process of the mount: unmounts it when the worker can no longer answer requests.
 //!
-//! A process that reads from the mount waits for the worker. If the worker is killed, its mount fails every request; if
-//! it is stopped, every process that touches the mount hangs. The worker therefore sends a heartbeat each second. If
-//! the worker exits, the watchdog unmounts at once. If heartbeats stop, it unmounts only if a request is waiting: a
-//! short pause is harmless while no process is reading. The watchdog never accesses the mount itself, since it would
-//! hang too.
+//! A process that reads from the mount waits for the worker. If the worker is killed, its mount
+//! fails every request; if it is stopped, every process that touches the mount hangs. The worker
+//! therefore sends a heartbeat each second. If the worker exits, the watchdog unmounts at once. If
+//! heartbeats stop, it unmounts only if a request is waiting: a short pause is harmless while no
+//! process is reading. The watchdog never accesses the mount itself, since it would hang too.
 
 use std::fs;
 use std::io;
@@ -83,7 +83,8 @@ fn receive() -> Heartbeat {
     }
 }
 
-/// Returns true if the kernel has unanswered requests for the mount, or if that cannot be determined.
+/// Returns true if the kernel has unanswered requests for the mount, or if that cannot be
+/// determined.
 fn has_waiting_requests(path: &Path, source: &str) -> bool {
     let Ok(Some(mount)) = mount_table::find(source) else {
         return true;
@@ -102,7 +103,8 @@ fn has_waiting_requests(path: &Path, source: &str) -> bool {
         .unwrap_or(true)
 }
 
-/// Mounts the kernel's FUSE control file system in a directory next to `path`, calls `look` on it, and unmounts it.
+/// Mounts the kernel's FUSE control file system in a directory next to `path`, calls `look` on it,
+/// and unmounts it.
 fn in_private_control(path: &Path, look: impl Fn(&Path) -> io::Result<bool>) -> io::Result<bool> {
     let directory = path.with_file_name("control");
     fs::create_dir_all(&directory)?;

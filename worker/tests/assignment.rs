@@ -32,7 +32,8 @@ fn an_accepted_range_is_acknowledged_to_both_load_balancers_and_starts() {
 #[test]
 fn a_chunk_assigned_twice_starts_once() {
     let mut worker = a_busy_worker();
-    // A repeated command is answered but not executed. A new command with the same chunks starts nothing either.
+    // A repeated command is answered but not executed. A new command with the same chunks starts
+    // nothing either.
     let again = [
         "lb1: accepted 0+6 epoch 1 seen 1",
         "lb2: accepted 0+6 epoch 1 seen 1",
@@ -305,7 +306,8 @@ fn a_kill_is_answered_when_its_chunks_have_stopped() {
 fn after_a_kill_only_outputs_are_reported() {
     let mut worker = a_worker().build();
     worker.assign(1, job(J1), 0, 3);
-    // When the kill arrives, chunk 0 is in a batch, 1 is being uploaded, and the outputs of 2 are being collected.
+    // When the kill arrives, chunk 0 is in a batch, 1 is being uploaded, and the outputs of 2 are
+    // being collected.
     worker.ends(job(J1), 0, RunEnd::Code(0));
     worker.tick();
     worker.exits(job(J1), 1, RunEnd::Code(0));

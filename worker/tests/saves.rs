@@ -19,7 +19,8 @@ fn stored(worker: &mut scenario::Scenario, save: u64) -> Vec<String> {
     })
 }
 
-/// Advances the time with a leader heartbeat every second, and returns all actions except heartbeats.
+/// Advances the time with a leader heartbeat every second, and returns all actions except
+/// heartbeats.
 fn wait(worker: &mut scenario::Scenario, duration: Duration) -> Vec<String> {
     let mut done = Vec::new();
     for _ in 0..duration.as_micros() / SECOND.as_micros() {

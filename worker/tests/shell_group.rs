@@ -95,7 +95,8 @@ fn the_kernel_kills_a_process_of_the_run_and_not_the_slot_process() {
         start.memory = Some(24 * MIB);
         assert_eq!(run(&mut slot, start).end, RunEnd::OutOfMemory);
     }
-    // On a busy machine, killed processes may take longer to end than the slot process waits before it reports.
+    // On a busy machine, killed processes may take longer to end than the slot process waits before
+    // it reports.
     wait_until("all processes are reaped", TIMEOUT, || {
         children(slot.pid()).is_empty()
     });

@@ -56,7 +56,8 @@ fn a_chunk_runs_again_if_its_open_input_is_changed() {
     let sum = "cd \"$ZG_INPUT_DIR\"; dd if=p bs=1M skip=10 count=1 status=none | cksum; cksum f s";
     let (_, right, _) = mounted.run(&inputs, sum);
     let (_, right_sum, _) = mounted.run(&inputs, SUM);
-    // The program exits with 9 on wrong data, but the cause must show that the worker detected the change itself.
+    // The program exits with 9 on wrong data, but the cause must show that the worker detected the
+    // change itself.
     let is_right = format!("[ \"$(cksum <&3)\" = '{}' ] || exit 9", right_sum.trim());
     let closed = format!("{is_right}; exec 3<&-; sleep 0.3");
     let (printed, go) = (mounted.site.path("printed"), mounted.site.path("go"));
@@ -64,9 +65,9 @@ fn a_chunk_runs_again_if_its_open_input_is_changed() {
         .site
         .path("data/cache/partial")
         .join(format!("{}.part", inputs[1].0));
-    // Four ways to read the input: with FUSE passthrough; with passthrough, closing the file long before the program
-    // ends; through the worker from a partly cached file; and through the worker from a fully cached file, where every
-    // read is verified.
+    // Four ways to read the input: with FUSE passthrough; with passthrough, closing the file long
+    // before the program ends; through the worker from a partly cached file; and through the worker
+    // from a fully cached file, where every read is verified.
     let ways = [
         (&inputs[0], "exec 3<f", &*is_right, Cause::Interrupted),
         (&inputs[0], "exec 3<f", &closed, Cause::Interrupted),

@@ -174,7 +174,8 @@ fn a_program_that_repeatedly_kills_its_slot_process_does_not_stop_the_worker() {
 #[test]
 fn a_worker_whose_slot_processes_cannot_start_exits_without_failing_a_chunk() {
     let mut site = Site::new();
-    // Without a mount, the worker's only children are slot processes. With one, it would keep restarting its watchdog.
+    // Without a mount, the worker's only children are slot processes. With one, it would keep
+    // restarting its watchdog.
     let mut running = site.start_in_cluster_with("fuse = false");
     assert_eq!(site.shell("true", JobSpec::default()).0.cause, Cause::None);
     // Simulates an upgrade of the machine: from now on the executable cannot be loaded.

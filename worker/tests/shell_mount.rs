@@ -1,4 +1,5 @@
-//! Tests of inputs through a real mount, and of the mount when the worker exits, is suspended, or is killed.
+//! Tests of inputs through a real mount, and of the mount when the worker exits, is suspended, or
+//! is killed.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -126,7 +127,8 @@ fn a_killed_worker_leaves_no_mount_and_no_waiting_process() {
     let read = "cat \"$ZG_INPUT_DIR/f\" >/dev/null; echo begun; exec sleep 1000";
     let job = mounted.begin(&inputs, read, "said");
     let path = format!("{}/fs/job/{job}/zg/work/f", mounted.dir().display());
-    // With passthrough, this reader reads the cache file directly and does not depend on the worker.
+    // With passthrough, this reader reads the cache file directly and does not depend on the
+    // worker.
     let mut passing = reader(&format!("exec 3<{path}; echo; sleep 2; exec cksum <&3"));
     wait_until("the file is open", Duration::from_secs(10), || {
         fs::read_link(format!("/proc/{}/fd/3", passing.id())).is_ok()
@@ -301,9 +303,10 @@ fn a_cached_input_that_was_changed_is_never_shown() {
         }
         let mut outcome = mounted.run(&inputs, sum);
         if outcome.0 == Cause::Interrupted {
-            // This happens in one of 25 runs under load, and the cause is not confirmed. Probably the previous
-            // program's file is closed only now, and a change detected at that point is attributed to every run that
-            // uses the file. The bytes that were read must still be right.
+            // This happens in one of 25 runs under load, and the cause is not confirmed. Probably
+            // the previous program's file is closed only now, and a change detected at that point
+            // is attributed to every run that uses the file. The bytes that were read must still be
+            // right.
             assert_eq!(outcome.1, right, "round {round}");
             outcome = mounted.run(&inputs, sum);
         }
@@ -353,8 +356,8 @@ fn a_failed_read_fails_the_chunk_whatever_its_program_reports() {
 fn unread_blocks_are_not_fetched() {
     let mut mounted = Mounted::new();
     let content = bytes(200 * MIB);
-    // Store the file before the worker starts. The simulated peers do not respond meanwhile, so a running worker would
-    // consider them dead.
+    // Store the file before the worker starts. The simulated peers do not respond meanwhile, so a
+    // running worker would consider them dead.
     let inputs = [mounted.input(&content, b"f")];
     let mut running = mounted.site.start_in_cluster();
     let before = mounted.site.bytes_asked;
@@ -377,7 +380,8 @@ fn unread_blocks_are_not_fetched() {
     );
     let moved = mounted.site.bytes_asked - before;
     assert!(moved <= 20 * MIB as u64, "{moved}");
-    // Cached blocks are not fetched again, even after a restart. So reading the whole file fetches only the rest.
+    // Cached blocks are not fetched again, even after a restart. So reading the whole file fetches
+    // only the rest.
     assert_eq!(running.terminate(), Some(0));
     let mut running = mounted.site.start_in_cluster();
     let (cause, whole, _) = mounted.run(&inputs, "cksum <\"$ZG_INPUT_DIR/f\"");

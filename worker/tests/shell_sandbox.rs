@@ -325,7 +325,8 @@ fn identical_chunks_produce_identical_output_in_every_slot() {
         site.results[&(job, 7)].sandbox
     );
 
-    // An unchanged input does not count as an output, and a program sent with the job has the same path in every slot.
+    // An unchanged input does not count as an output, and a program sent with the job has the same
+    // path in every slot.
     let declared = JobSpec {
         array: ArraySpec::plain(1),
         command: Invocation {

@@ -1,4 +1,5 @@
-//! A load balancer in Python that implements only the original protocol (the "seed") runs a program on a real worker.
+//! A load balancer in Python that implements only the original protocol (the "seed") runs a program
+//! on a real worker.
 
 use std::io::{BufRead, BufReader, Lines};
 use std::path::Path;
@@ -54,7 +55,8 @@ fn start_worker(dir: &Path, endpoint: &str, key: &str) -> Running {
     Running(child.expect("started"))
 }
 
-/// Runs `program` through the peer, and returns the states it received, each with the first 42 bytes in hexadecimal.
+/// Runs `program` through the peer, and returns the states it received, each with the first 42
+/// bytes in hexadecimal.
 fn states_of(program: &str) -> Vec<(u8, String)> {
     let dir = tempfile::tempdir().expect("a directory");
     let (_peer, mut lines) = start_peer(dir.path(), program);

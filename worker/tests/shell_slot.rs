@@ -1,4 +1,5 @@
-//! A slot process runs real programs, reports how they ended and what they used, and leaves no process behind.
+//! A slot process runs real programs, reports how they ended and what they used, and leaves no
+//! process behind.
 
 use std::fs;
 use std::os::fd::OwnedFd;
@@ -188,7 +189,8 @@ fn a_program_starts_with_no_signal_blocked_or_ignored_and_only_its_three_files()
         panic!("{stdout}")
     };
     let signals = |mask| u64::from_str_radix(mask, 16).expect("a hexadecimal mask");
-    // glibc keeps two real-time signals for itself. Its posix_spawn, which has started this test, ignores them.
+    // glibc keeps two real-time signals for itself. Its posix_spawn, which has started this test,
+    // ignores them.
     assert_eq!(
         (signals(blocked), signals(ignored) & !0x1_8000_0000, files),
         (0, 0, "4")
@@ -429,7 +431,8 @@ fn killing_the_worker_ends_the_slot_process_and_its_run() {
         .expect("short enough");
     std::io::Write::write_all(&mut &link, &frame).expect("the slot process reads it");
     let pids = [dir.pid_in("main"), dir.pid_in("daemon"), slot.id()];
-    // This `sleep` stands in for the worker: from now on it is the only process that holds the link.
+    // This `sleep` stands in for the worker: from now on it is the only process that holds the
+    // link.
     let mut worker = Program::new("sleep")
         .arg("1000")
         .stdin(OwnedFd::from(link))
@@ -475,7 +478,8 @@ fn the_death_of_a_slot_process_is_an_event_and_kills_its_run() {
 #[test]
 fn the_slot_process_ignores_signals() {
     let (mut dir, mut slot) = (SlotDir::new(), a_slot());
-    // Run a program first: until its first report, the slot process reacts to signals like any other process.
+    // Run a program first: until its first report, the slot process reacts to signals like any
+    // other process.
     assert_eq!(run(&mut slot, dir.script("exit 0")).end, RunEnd::Code(0));
     for signal in ["TERM", "INT", "HUP", "USR1", "PIPE", "TSTP"] {
         Program::new("kill")

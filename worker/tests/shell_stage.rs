@@ -1,4 +1,5 @@
-//! Inputs that are damaged in storage: the chunk fails soon, and succeeds once the file is repaired.
+//! Inputs that are damaged in storage: the chunk fails soon, and succeeds once the file is
+//! repaired.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,5 +1,5 @@
-//! Fetches files over real sockets into a real cache, from storage nodes that are honest, unresponsive or send wrong
-//! data.
+//! Fetches files over real sockets into a real cache, from storage nodes that are honest,
+//! unresponsive or send wrong data.
 
 use std::ffi::CString;
 use std::fs;

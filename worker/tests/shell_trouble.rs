@@ -105,7 +105,8 @@ fn outputs_nested_ten_thousand_directories_deep_fail_only_their_chunk() {
             .ends_with("is not kept: it is nested more than 256 directories deep\n")
     );
     runs_succeed_after(&mut site, "true");
-    // Wait for the worker to delete the outputs: they are nested too deeply for the cleanup of the test directory.
+    // Wait for the worker to delete the outputs: they are nested too deeply for the cleanup of the
+    // test directory.
     let is_gone = |name: &str| {
         fs::read_dir(site.path(name)).is_ok_and(|mut entries| entries.next().is_none())
     };
@@ -145,8 +146,8 @@ fn the_death_of_slot_processes_does_not_stop_the_worker() {
     assert_eq!(running.terminate(), Some(0));
 }
 
-/// Returns the descendants of a process at this depth. Below a worker are the processes outside the sandboxes (1), the
-/// slot processes (2), and the programs (3).
+/// Returns the descendants of a process at this depth. Below a worker are the processes outside the
+/// sandboxes (1), the slot processes (2), and the programs (3).
 fn descendants(pid: u32, depth: u32) -> Vec<u32> {
     if depth == 0 {
         return vec![pid];
@@ -157,7 +158,8 @@ fn descendants(pid: u32, depth: u32) -> Vec<u32> {
         .collect()
 }
 
-/// Kills a slot process. Its sandbox cannot end until the test reaps `traced`, which is a process in the sandbox.
+/// Kills a slot process. Its sandbox cannot end until the test reaps `traced`, which is a process
+/// in the sandbox.
 fn kill_slowly(slot: u32, traced: u32) -> Pid {
     // SAFETY: this request takes no pointers.
     assert_eq!(

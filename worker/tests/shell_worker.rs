@@ -1,5 +1,5 @@
-//! A real worker runs real programs, both for a simulated cluster and for a peer that implements only the original
-//! protocol (the "seed").
+//! A real worker runs real programs, both for a simulated cluster and for a peer that implements
+//! only the original protocol (the "seed").
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -21,8 +21,8 @@ fn ended(result: &ChunkResult) -> (Option<u8>, Option<u8>, Cause) {
     (result.exit_code, result.signal, result.cause)
 }
 
-/// Sends a plain 57-byte worker_request with a program, and returns the first 42 bytes of every status that answers
-/// it, up to the last one.
+/// Sends a plain 57-byte worker_request with a program, and returns the first 42 bytes of every
+/// status that answers it, up to the last one.
 fn run_as_a_seed_peer(site: &mut Site, worker: PeerId, job: JobId, program: &[u8]) -> Vec<Vec<u8>> {
     let request = WorkerRequest {
         job_uuid: job,
@@ -46,7 +46,8 @@ fn run_as_a_seed_peer(site: &mut Site, worker: PeerId, job: JobId, program: &[u8
     statuses
 }
 
-/// Waits for the worker's first status, which has state 0 (idle), and returns the connection that it arrived on.
+/// Waits for the worker's first status, which has state 0 (idle), and returns the connection that
+/// it arrived on.
 fn first_status(site: &mut Site) -> PeerId {
     let mut worker = None;
     wait_until("the worker connects", TIMEOUT, || {
@@ -352,8 +353,8 @@ fn an_input_changed_by_a_program_is_restored_for_the_next_job() {
         site.streams(site.results[&(job, 0)].bundle)
     };
     let read = "cat \"$ZG_INPUT_DIR/f\"";
-    // Restores length, modification time and permissions, as a program running as root or the worker's user can. The
-    // pause covers one tick of the change time on older kernels.
+    // Restores length, modification time and permissions, as a program running as root or the
+    // worker's user can. The pause covers one tick of the change time on older kernels.
     let forge = "sleep 0.02; cd \"$ZG_INPUT_DIR\"; touch -r f \"$ZG_SCRATCH_DIR/old\"; chmod u+w f
         printf FORGED!! >f; chmod a-w f; touch -r \"$ZG_SCRATCH_DIR/old\" f; cat f";
     for change in [

@@ -22,8 +22,8 @@ use wire::{
 
 use crate::{ClientError, Cluster, Connection};
 
-/// Accepts an invitation for a user: registers a new key, and writes the cluster directory `dir` for it. If this is
-/// interrupted, it can be repeated.
+/// Accepts an invitation for a user: registers a new key, and writes the cluster directory `dir`
+/// for it. If this is interrupted, it can be repeated.
 pub fn accept(invitation: &Invitation, dir: &Path) -> Result<Cluster, ClientError> {
     let settings = dir.join("cluster.toml");
     if settings.exists() {
@@ -65,8 +65,9 @@ fn write_new(path: &Path, text: &str) -> Result<(), ClientError> {
 }
 
 impl Connection {
-    /// Invites a person (role `Client`) or nodes, and creates the account if it does not exist. Nodes that are invited
-    /// for the operators serve all accounts. Until it expires, the invitation can register up to `uses` keys.
+    /// Invites a person (role `Client`) or nodes, and creates the account if it does not exist.
+    /// Nodes that are invited for the operators serve all accounts. Until it expires, the
+    /// invitation can register up to `uses` keys.
     pub fn invite(
         &mut self,
         role: Role,
@@ -138,20 +139,21 @@ impl Connection {
         Ok(wire::hex(&certificate.secret.expect("it was just made")))
     }
 
-    /// Records the address at which a gateway serves the REST API. Restricted to gateways and operators.
+    /// Records the address at which a gateway serves the REST API. Restricted to gateways and
+    /// operators.
     pub fn add_gateway(&mut self, url: &str) -> Result<(), ClientError> {
         self.change_access(&AccessChange::AddGateway { url: url.into() })
             .map(drop)
     }
 
-    /// Returns the account that owns a token, with only this token among its keys, or `None` if the token is unknown.
-    /// Restricted to gateways and operators.
+    /// Returns the account that owns a token, with only this token among its keys, or `None` if the
+    /// token is unknown. Restricted to gateways and operators.
     pub fn token_owner(&mut self, key: ClientKey) -> Result<Option<AccountRecord>, ClientError> {
         Ok(self.ask(&FindTokenOwner { key })?.account)
     }
 
-    /// Sets the Unix user that runs an account's programs on workers that run as root. `None` restores the account's
-    /// own user ID.
+    /// Sets the Unix user that runs an account's programs on workers that run as root. `None`
+    /// restores the account's own user ID.
     pub fn set_unix_user(
         &mut self,
         account: AccountId,
@@ -160,7 +162,8 @@ impl Connection {
         self.change_access(&AccessChange::SetUnixUser { account, user })
     }
 
-    /// Changes limits of accounts and pools of the cluster, all or none. Returns false if nothing was new.
+    /// Changes limits of accounts and pools of the cluster, all or none. Returns false if nothing
+    /// was new.
     pub fn set_quotas(&mut self, changes: Vec<QuotaChange>) -> Result<bool, ClientError> {
         self.change_access(&AccessChange::SetQuotas { changes })
     }
@@ -184,14 +187,14 @@ impl Connection {
         })? > 0)
     }
 
-    /// Returns administrative changes and refused requests, newest first. Users see only the events of their own
-    /// account.
+    /// Returns administrative changes and refused requests, newest first. Users see only the events
+    /// of their own account.
     pub fn events(&mut self) -> Result<Vec<EventRecord>, ClientError> {
         self.list(ListEvents::default())
     }
 
-    /// Removes an account, revokes its keys and cancels its jobs. `heir` gets its files. Returns false if it was
-    /// already removed.
+    /// Removes an account, revokes its keys and cancels its jobs. `heir` gets its files. Returns
+    /// false if it was already removed.
     pub fn remove_account(
         &mut self,
         account: AccountId,

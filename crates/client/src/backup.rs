@@ -6,7 +6,8 @@ use wire::query::ReadBackup;
 use crate::{ClientError, Connection};
 
 impl Connection {
-    /// Returns a backup with everything that was acknowledged before this call. It contains secret keys.
+    /// Returns a backup with everything that was acknowledged before this call. It contains secret
+    /// keys.
     pub fn read_backup(&mut self) -> Result<Vec<u8>, ClientError> {
         let number = self.next_request();
         let mut bytes = Vec::new();
@@ -27,7 +28,8 @@ impl Connection {
         self.change_access(&AccessChange::NoteBackup).map(drop)
     }
 
-    /// Lets the cluster delete jobs and files again after a restore. Returns false if deletion was not paused.
+    /// Lets the cluster delete jobs and files again after a restore. Returns false if deletion was
+    /// not paused.
     pub fn resume_deletion(&mut self) -> Result<bool, ClientError> {
         self.change_access(&AccessChange::ResumeDeletion)
     }

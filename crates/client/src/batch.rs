@@ -1,11 +1,11 @@
 //! Stores many files at the same time.
 //!
-//! A small file takes three round trips and almost no bandwidth: ask the masters for its record, upload it, record it.
-//! So the round trips of many small files overlap. Large files use the full bandwidth by themselves and are uploaded
-//! one at a time.
+//! A small file takes three round trips and almost no bandwidth: ask the masters for its record,
+//! upload it, record it. So the round trips of many small files overlap. Large files use the full
+//! bandwidth by themselves and are uploaded one at a time.
 //!
-//! A record does not prove that storage still has the file, so the storage node is asked too, and missing files are
-//! uploaded again.
+//! A record does not prove that storage still has the file, so the storage node is asked too, and
+//! missing files are uploaded again.
 
 use std::collections::BTreeSet;
 
@@ -21,12 +21,13 @@ use crate::error::put_failed;
 use crate::storage::STORAGE_SILENCE_MAX;
 use crate::{ClientError, Connection};
 
-/// Maximum number of files in a batch. A batch is looked up, uploaded and recorded before the next one begins.
+/// Maximum number of files in a batch. A batch is looked up, uploaded and recorded before the next
+/// one begins.
 const FILES_PER_BATCH_MAX: usize = 256;
 /// Maximum size of a batch in bytes. A larger file is a batch of its own.
 const BATCH_BYTES_MAX: u64 = 256 << 20;
-/// Maximum concurrent uploads. This is a storage node's limit per client. The node flushes uploads that end at the same
-/// time to disk together.
+/// Maximum concurrent uploads. This is a storage node's limit per client. The node flushes uploads
+/// that end at the same time to disk together.
 const PUTS_MAX: usize = 64;
 /// Maximum total size of the uploads in progress, in bytes. A larger file is uploaded alone.
 const OPEN_BYTES_MAX: u64 = 16 << 20;
@@ -109,8 +110,8 @@ impl Connection {
         files.iter().zip(records).map(recorded).collect()
     }
 
-    /// Stores the files that are not stored yet, and returns which of them were new to the masters. `source` opens a
-    /// file. If a file is a tree, `parts` are the files that it lists.
+    /// Stores the files that are not stored yet, and returns which of them were new to the masters.
+    /// `source` opens a file. If a file is a tree, `parts` are the files that it lists.
     pub(crate) fn store_each(
         &mut self,
         files: &[Staged],
@@ -119,8 +120,8 @@ impl Connection {
         mut source: impl FnMut(usize) -> Result<Source, ClientError>,
     ) -> Result<Vec<bool>, ClientError> {
         let mut is_new = Vec::with_capacity(files.len());
-        // A long list of parts takes several messages. An earlier client may have sent only some of them, so such a
-        // tree is always recorded again.
+        // A long list of parts takes several messages. An earlier client may have sent only some of
+        // them, so such a tree is always recorded again.
         let is_long = parts.len() > PARTS_PER_MESSAGE;
 
         while is_new.len() < files.len() {
@@ -129,8 +130,8 @@ impl Connection {
             let recorded = self.recorded(batch)?;
             is_new.extend(recorded.iter().map(|recorded| *recorded == Recorded::No));
 
-            // A file that nothing refers to is uploaded again. That transfers no content, but keeps the file from being
-            // deleted.
+            // A file that nothing refers to is uploaded again. That transfers no content, but keeps
+            // the file from being deleted.
             let is_kept = |at: &usize| {
                 recorded[at - begin] == Recorded::Needed && trust == Trust::Known && !is_long
             };
@@ -349,8 +350,8 @@ impl Connection {
         stored
     }
 
-    /// Creates an upload. Its number depends only on the content, so another process can continue an interrupted
-    /// upload.
+    /// Creates an upload. Its number depends only on the content, so another process can continue
+    /// an interrupted upload.
     fn new_put(&self, content: PutContent) -> Put {
         Put::new(self.cluster.node, upload_number(content.hash), content)
     }
@@ -387,8 +388,8 @@ fn class_of(staged: &Staged) -> FileClass {
     }
 }
 
-/// Returns the number of files in the next batch. Batches are limited because storage deletes uploads that stay
-/// unrecorded for too long.
+/// Returns the number of files in the next batch. Batches are limited because storage deletes
+/// uploads that stay unrecorded for too long.
 fn batch_length(files: &[Staged]) -> usize {
     let mut bytes = 0;
     let is_within = |staged: &&Staged| {
@@ -403,8 +404,8 @@ fn batch_length(files: &[Staged]) -> usize {
         .max(1)
 }
 
-/// True if the upload of the file at `at` can start now. Files with equal contents have the same upload number, so they
-/// are uploaded one after the other.
+/// True if the upload of the file at `at` can start now. Files with equal contents have the same
+/// upload number, so they are uploaded one after the other.
 fn has_room(open: &[OpenPut], files: &[Staged], at: usize) -> bool {
     let bytes: u64 = open.iter().map(|upload| upload.content.length).sum();
     let is_open = open

@@ -1,8 +1,8 @@
 //! Reads the records of a job's chunks.
 //!
-//! Masters keep the newer records. Older ones are in segments, which are files on storage nodes. The masters are asked
-//! for chunks first and for the list of segments second: a record that moves to a segment in between is then found
-//! twice instead of not at all.
+//! Masters keep the newer records. Older ones are in segments, which are files on storage nodes.
+//! The masters are asked for chunks first and for the list of segments second: a record that moves
+//! to a segment in between is then found twice instead of not at all.
 
 use wire::query::{ListChunks, ListRemains, ListSegments, Page, Paging};
 use wire::record::ChunkRecord;
@@ -15,7 +15,8 @@ use crate::{ClientError, Connection};
 const ATTEMPTS_MAX: u32 = 1_000;
 
 impl Connection {
-    /// Returns at most `limit` chunks of a job, in order and without gaps, starting at index `first`.
+    /// Returns at most `limit` chunks of a job, in order and without gaps, starting at index
+    /// `first`.
     pub fn chunks_from(
         &mut self,
         job: JobId,
@@ -44,8 +45,9 @@ impl Connection {
         self.add_segments(job, ChunkRange::new(0, u32::MAX), chunks)
     }
 
-    /// Returns the runs that have outputs but are not a chunk's result: earlier attempts and canceled runs. Starts at
-    /// chunk index `first`, and returns at most `limit` runs, ordered by chunk and attempt.
+    /// Returns the runs that have outputs but are not a chunk's result: earlier attempts and
+    /// canceled runs. Starts at chunk index `first`, and returns at most `limit` runs, ordered by
+    /// chunk and attempt.
     pub fn remains_from(
         &mut self,
         job: JobId,
@@ -65,8 +67,8 @@ impl Connection {
             .items)
     }
 
-    /// Returns the record of an attempt of a chunk, with its outputs. Without `attempt`, returns the chunk's result, or
-    /// else its last run. `None` if there is no such record.
+    /// Returns the record of an attempt of a chunk, with its outputs. Without `attempt`, returns
+    /// the chunk's result, or else its last run. `None` if there is no such record.
     pub fn attempt_of(
         &mut self,
         job: JobId,
@@ -139,8 +141,9 @@ impl Connection {
     }
 }
 
-/// Returns the part of `asked` that one page of the masters' answer covers. `next` is where the following page begins,
-/// if there is one. The page may end with chunks beyond `asked` if all of `asked` is in segments.
+/// Returns the part of `asked` that one page of the masters' answer covers. `next` is where the
+/// following page begins, if there is one. The page may end with chunks beyond `asked` if all of
+/// `asked` is in segments.
 fn answered_range(asked: ChunkRange, next: Option<u64>) -> ChunkRange {
     let end = next.map_or(asked.end(), |next| next.min(asked.end()));
     ChunkRange::new(asked.first, end.saturating_sub(asked.first.into()) as u32)
@@ -160,7 +163,8 @@ fn missing_range(
     (known < wanted.count as usize).then_some(wanted)
 }
 
-/// Adds chunks and sorts the list. Duplicates are dropped, because both records of a chunk are equal.
+/// Adds chunks and sorts the list. Duplicates are dropped, because both records of a chunk are
+/// equal.
 fn merge(chunks: &mut Vec<ChunkRecord>, more: impl Iterator<Item = ChunkRecord>) {
     chunks.extend(more);
     chunks.sort_by_key(|chunk| chunk.chunk);

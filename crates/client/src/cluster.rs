@@ -1,8 +1,8 @@
 //! The cluster directory as a client uses it, and how a client finds it.
 //!
-//! A client needs two files: `cluster.toml` with the masters' endpoints and public keys, and its own certificate,
-//! `keys/client.key_secret`. A directory that `zg dev` created also contains the keys, settings, logs and data of all
-//! nodes.
+//! A client needs two files: `cluster.toml` with the masters' endpoints and public keys, and its
+//! own certificate, `keys/client.key_secret`. A directory that `zg dev` created also contains the
+//! keys, settings, logs and data of all nodes.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -99,8 +99,8 @@ impl Cluster {
         })
     }
 
-    /// Returns a copy of this cluster whose connections act for the owner of an access token. The token is a secret
-    /// key, and is passed as `secret`.
+    /// Returns a copy of this cluster whose connections act for the owner of an access token. The
+    /// token is a secret key, and is passed as `secret`.
     pub fn with_token(&self, secret: Secret) -> Self {
         let certificate = Certificate::from_secret(secret);
         // All connections with the same key are the same node.
@@ -117,8 +117,8 @@ impl Cluster {
         }
     }
 
-    /// Adds a master to cluster.toml, or changes its endpoint there. Open connections are not affected. Comments in the
-    /// file are lost.
+    /// Adds a master to cluster.toml, or changes its endpoint there. Open connections are not
+    /// affected. Comments in the file are lost.
     pub fn add_master(&self, endpoint: &str, key: ClientKey) -> Result<(), ClientError> {
         self.change_masters(
             |masters| match masters.iter_mut().find(|master| master.key == key) {
@@ -131,7 +131,8 @@ impl Cluster {
         )
     }
 
-    /// Makes a master the first in cluster.toml. Its other endpoints stay, because they may work from elsewhere.
+    /// Makes a master the first in cluster.toml. Its other endpoints stay, because they may work
+    /// from elsewhere.
     pub fn put_first(&self, endpoint: &str, key: ClientKey) -> Result<(), ClientError> {
         let first = Server {
             endpoint: endpoint.to_owned(),
@@ -148,7 +149,8 @@ impl Cluster {
         })
     }
 
-    /// Removes a master from cluster.toml, unless it is the last one. Open connections are not affected.
+    /// Removes a master from cluster.toml, unless it is the last one. Open connections are not
+    /// affected.
     pub fn remove_master(&self, key: ClientKey) -> Result<(), ClientError> {
         self.change_masters(|masters| masters.retain(|master| master.key != key))
     }
@@ -197,8 +199,9 @@ impl Cluster {
         replaced
     }
 
-    /// Finds the cluster directory: `given`, else `ZG_CLUSTER`, else the chosen one, else that of the running `zg dev`.
-    /// A cluster that the person has chosen wins over one that happens to run. The first two may be names.
+    /// Finds the cluster directory: `given`, else `ZG_CLUSTER`, else the chosen one, else that of
+    /// the running `zg dev`. A cluster that the person has chosen wins over one that happens to
+    /// run. The first two may be names.
     pub fn find(given: Option<&Path>) -> Result<PathBuf, ClientError> {
         let known = KnownClusters::of_user();
         let variable = std::env::var_os(CLUSTER_VARIABLE)

@@ -1,5 +1,5 @@
-//! Makes inputs from the results of jobs. A directory of results is a tree that refers to their stored bytes, so
-//! nothing is copied.
+//! Makes inputs from the results of jobs. A directory of results is a tree that refers to their
+//! stored bytes, so nothing is copied.
 
 use std::thread;
 use std::time::Duration as StdDuration;
@@ -18,8 +18,8 @@ use crate::error::put_failed;
 use crate::file::{file_unknown, whole};
 use crate::{ClientError, Connection, ReadError, ResultEntry};
 
-/// Maximum size in bytes of a result that is copied to make an input, because it has holes or its stored file is
-/// damaged.
+/// Maximum size in bytes of a result that is copied to make an input, because it has holes or its
+/// stored file is damaged.
 const STORED_AGAIN_SIZE_MAX: u64 = 4 << 30;
 /// How long the masters may take to move the records of a job to storage.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,7 +30,8 @@ impl Connection {
     pub fn result_as_input(&mut self, result: &ResultEntry) -> Result<Staged, ClientError> {
         let executable = result.entry.mode & 0o111 != 0;
         let Some(place) = result.place.filter(|_| result.entry.holes.is_empty()) else {
-            // The file is empty, or has holes. An input cannot refer to such a result, so store a plain copy.
+            // The file is empty, or has holes. An input cannot refer to such a result, so store a
+            // plain copy.
             return Ok(Staged {
                 executable,
                 ..self.join_results(std::slice::from_ref(result))?
@@ -40,8 +41,8 @@ impl Connection {
             .file(place.file)?
             .ok_or_else(|| file_unknown(place.file))?;
         if record.copies == 0 {
-            // The stored file has no intact copy, but the part with this result may be undamaged. Store that part
-            // again.
+            // The stored file has no intact copy, but the part with this result may be undamaged.
+            // Store that part again.
             return Ok(Staged {
                 executable,
                 ..self.join_results(std::slice::from_ref(result))?
@@ -112,8 +113,9 @@ impl Connection {
         Ok(staged)
     }
 
-    /// Makes an input of all results of a finished array, in time independent of the array's length. Returns `None` if
-    /// the masters do not move its records to storage within `SEAL_TIMEOUT`.
+    /// Makes an input of all results of a finished array, in time independent of the array's
+    /// length. Returns `None` if the masters do not move its records to storage within
+    /// `SEAL_TIMEOUT`.
     pub fn refer_to_results(&mut self, job: &JobRecord) -> Result<Option<Staged>, ClientError> {
         let deadline = self.clock.now() + SEAL_TIMEOUT;
         loop {

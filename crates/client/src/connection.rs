@@ -1,13 +1,15 @@
 //! Sends requests to the masters and returns their answers.
 //!
-//! A request is sent again until it is answered. Requests are numbered and idempotent, so repeating one is safe. Which
-//! master receives it depends on the answers:
+//! A request is sent again until it is answered. Requests are numbered and idempotent, so repeating
+//! one is safe. Which master receives it depends on the answers:
 //!
-//! - A follower redirects to the leader, which gets the request next, even if `cluster.toml` does not list it.
+//! - A follower redirects to the leader, which gets the request next, even if `cluster.toml` does
+//!   not list it.
 //! - A master that is busy or starting gets the request again after a pause that grows each time.
 //! - If a master is silent or not connected, the others are probed for the current leader.
 //!
-//! The last known leader is first in `cluster.toml`. Connections to the others are opened only if it fails.
+//! The last known leader is first in `cluster.toml`. Connections to the others are opened only if
+//! it fails.
 
 mod resend;
 
@@ -42,9 +44,11 @@ pub type OnWaiting = Box<dyn FnMut(&str)>;
 /// A position in the masters' log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Position {
-    /// For a change, the term of its log entry, or 0 if the entry was compacted. For a query, the term of the leader.
+    /// For a change, the term of its log entry, or 0 if the entry was compacted. For a query, the
+    /// term of the leader.
     pub term: u64,
-    /// For a change, the index of its log entry. For a query, the last index that the answer includes.
+    /// For a change, the index of its log entry. For a query, the last index that the answer
+    /// includes.
     pub index: u64,
 }
 
@@ -59,7 +63,8 @@ pub struct Connection {
     pub pacing: Pacing,
     pub on_waiting: Option<OnWaiting>,
     pub on_progress: Option<OnProgress>,
-    /// During a transfer of several files: the size of the completed files and the size of all files, in bytes.
+    /// During a transfer of several files: the size of the completed files and the size of all
+    /// files, in bytes.
     pub(crate) transfer: Option<(u64, u64)>,
     pub(crate) endpoint: Endpoint,
     /// The masters of `cluster`, and those learned from redirects.
@@ -77,7 +82,8 @@ pub struct Connection {
     jitter: u64,
     /// Highest log index in an answer so far. Later answers must include it.
     pub(crate) index: u64,
-    /// The most recently read segment. It is cached so that paging through a job's chunks reads each segment only once.
+    /// The most recently read segment. It is cached so that paging through a job's chunks reads
+    /// each segment only once.
     pub(crate) last_segment: Option<(SegmentRecord, Segment)>,
     /// Position of the newest answer.
     position: Position,
@@ -92,7 +98,8 @@ impl Connection {
             why: error.to_string(),
         };
 
-        // Several clients may use one certificate at the same time. Random numbers distinguish them.
+        // Several clients may use one certificate at the same time. Random numbers distinguish
+        // them.
         let (upper, lower) = NodeId::random().halves();
         let boot = BootNonce::new(1, upper as u32);
         let config = EndpointConfig::new(cluster.node, boot, cluster.certificate.clone());
@@ -157,7 +164,8 @@ impl Connection {
         &self.cluster
     }
 
-    /// True if a master does not know the key of this client, and has therefore refused the connection.
+    /// True if a master does not know the key of this client, and has therefore refused the
+    /// connection.
     pub fn is_key_refused(&self) -> bool {
         self.masters
             .peers()
@@ -169,12 +177,14 @@ impl Connection {
         self.position
     }
 
-    /// From now on, SIGINT and SIGTERM interrupt requests (`ClientError::Interrupted`), not the process.
+    /// From now on, SIGINT and SIGTERM interrupt requests (`ClientError::Interrupted`), not the
+    /// process.
     pub fn catch_signals(&mut self) {
         self.stop = Some(Stop::install(&self.endpoint.bell()));
     }
 
-    /// From now on, signals do not interrupt requests. Needed for requests that follow an interruption.
+    /// From now on, signals do not interrupt requests. Needed for requests that follow an
+    /// interruption.
     pub fn ignore_signals(&mut self) {
         self.stop = None;
     }
@@ -187,8 +197,8 @@ impl Connection {
         }
     }
 
-    /// Sends a request until it is answered, and returns the answer. An `error` message becomes a `ClientError`.
-    /// `build` makes the request's frame from its number.
+    /// Sends a request until it is answered, and returns the answer. An `error` message becomes a
+    /// `ClientError`. `build` makes the request's frame from its number.
     pub(crate) fn request(
         &mut self,
         build: impl FnOnce(u64) -> Vec<u8>,
@@ -206,7 +216,8 @@ impl Connection {
         Ok(answer.expect("without `end` there is an answer or an error"))
     }
 
-    /// Like `request_within`, but returns `None` at `end`. `interval` is the time until the first resend.
+    /// Like `request_within`, but returns `None` at `end`. `interval` is the time until the first
+    /// resend.
     pub(crate) fn request_until(
         &mut self,
         end: Option<Instant>,
@@ -304,8 +315,8 @@ impl Connection {
         self.index = self.index.max(self.position.index);
     }
 
-    /// Sends `count` requests concurrently, each of which changes the cluster's state. Returns the number of items that
-    /// each has changed.
+    /// Sends `count` requests concurrently, each of which changes the cluster's state. Returns the
+    /// number of items that each has changed.
     pub(crate) fn commit_each(
         &mut self,
         count: usize,
@@ -322,15 +333,17 @@ impl Connection {
                     self.note_position(&answer);
                     committed.changed
                 }
-                // The request was refused or lost. Requests are idempotent, so send it again by itself.
+                // The request was refused or lost. Requests are idempotent, so send it again by
+                // itself.
                 _ => self.commit(|request| build(at, request))?,
             });
         }
         Ok(changed)
     }
 
-    /// Sends `count` requests at the same time. Returns `None` for a request that was not answered soon: the caller has
-    /// to repeat it with `request`. `build` makes a frame from the request's index and number.
+    /// Sends `count` requests at the same time. Returns `None` for a request that was not answered
+    /// soon: the caller has to repeat it with `request`. `build` makes a frame from the request's
+    /// index and number.
     pub(crate) fn request_each(
         &mut self,
         count: usize,
@@ -371,8 +384,8 @@ impl Connection {
         answers
     }
 
-    /// Probes another master for the leader if the current one is silent or not connected. Returns when to call this
-    /// again. `probe` is the number that all probes of one request share.
+    /// Probes another master for the leader if the current one is silent or not connected. Returns
+    /// when to call this again. `probe` is the number that all probes of one request share.
     fn probe_leader(&mut self, probe: u64, resend: &mut Resend, now: Instant) -> Option<Instant> {
         let others: Vec<PeerId> = self.masters.others().collect();
         if others.is_empty() {
@@ -396,8 +409,8 @@ impl Connection {
         Some(resend.on_probed(now))
     }
 
-    /// Switches to the leader that a probed master reports, which may be that master itself. If it reports the current
-    /// target, the target is slow or the election is not over.
+    /// Switches to the leader that a probed master reports, which may be that master itself. If it
+    /// reports the current target, the target is slow or the election is not over.
     fn on_probe_answer(&mut self, from: PeerId, answer: &ToClient<'_>, resend: &mut Resend) {
         let leader = match answer {
             ToClient::Error(error, detail)
@@ -479,7 +492,8 @@ impl Connection {
         answers
     }
 
-    /// Fails if repeating the request is useless. Otherwise returns the error to report at the deadline.
+    /// Fails if repeating the request is useless. Otherwise returns the error to report at the
+    /// deadline.
     fn on_refusal(
         &mut self,
         code: Option<ErrorCode>,

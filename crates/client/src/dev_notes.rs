@@ -5,8 +5,8 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// Returns the directory in which each running `zg dev` of this user leaves a note: a file that is named after the
-/// process ID and contains the path of the cluster directory.
+/// Returns the directory in which each running `zg dev` of this user leaves a note: a file that is
+/// named after the process ID and contains the path of the cluster directory.
 pub fn notes_dir() -> PathBuf {
     let user = rustix::process::getuid().as_raw();
     match std::env::var_os("XDG_RUNTIME_DIR").filter(|dir| !dir.is_empty()) {
@@ -15,7 +15,8 @@ pub fn notes_dir() -> PathBuf {
     }
 }
 
-/// Adds a note that the process `pid` runs the cluster in `dir`. `notes` is the directory from `notes_dir`.
+/// Adds a note that the process `pid` runs the cluster in `dir`. `notes` is the directory from
+/// `notes_dir`.
 pub fn note_running(notes: &Path, pid: u32, dir: &Path) -> std::io::Result<()> {
     match fs::DirBuilder::new().mode(0o700).create(notes) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => {

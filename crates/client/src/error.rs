@@ -1,4 +1,5 @@
-//! The errors of the client library. Errors that a caller handles differently are different variants.
+//! The errors of the client library. Errors that a caller handles differently are different
+//! variants.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +16,8 @@ pub enum ClientError {
     /// A cluster directory cannot be used.
     #[error("cluster directory {}: {why}", path.display())]
     Cluster { path: PathBuf, why: String },
-    /// No master answered. The request may have been executed; it is safe to send the same request again.
+    /// No master answered. The request may have been executed; it is safe to send the same request
+    /// again.
     #[error("no master answered within {} s at {endpoints}", waited.as_secs())]
     NoMaster {
         endpoints: String,
@@ -28,7 +30,8 @@ pub enum ClientError {
     /// The request is invalid.
     #[error("{0}")]
     Request(String),
-    /// A field of a job's request has an invalid value. In a graph, the field's name begins with that of its job.
+    /// A field of a job's request has an invalid value. In a graph, the field's name begins with
+    /// that of its job.
     #[error("{field}: {why}")]
     Field { field: String, why: String },
     #[error("unknown field {field}")]

@@ -12,7 +12,8 @@ pub fn quoted(word: impl AsRef<OsStr>) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// Replaces control characters in untrusted text, such as a file name: they could move the cursor or reverse the text.
+/// Replaces control characters in untrusted text, such as a file name: they could move the cursor
+/// or reverse the text.
 pub fn printable(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let moves = |c: char| {

@@ -18,9 +18,11 @@ pub struct FailureGroup {
     /// For example `exit 4`, `signal 9` or `timeout`.
     pub cause: String,
     pub count: u64,
-    /// The number of one of these chunks in the job's array, and the last line of its standard error.
+    /// The number of one of these chunks in the job's array, and the last line of its standard
+    /// error.
     pub example: (u64, String),
-    /// The name of the worker on which all of them ran, if several did and other workers have finished chunks.
+    /// The name of the worker on which all of them ran, if several did and other workers have
+    /// finished chunks.
     pub only_worker: Option<String>,
 }
 

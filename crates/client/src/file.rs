@@ -1,7 +1,7 @@
 //! Describes, uploads and downloads files.
 //!
-//! File contents travel directly between client and storage nodes. The masters only record that a file exists, after
-//! they have checked the storage nodes' receipts.
+//! File contents travel directly between client and storage nodes. The masters only record that a
+//! file exists, after they have checked the storage nodes' receipts.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -18,7 +18,8 @@ use crate::batch::{Staged, Trust};
 use crate::error::{ReadError, put_failed};
 use crate::{ClientError, Connection};
 
-/// Maximum size of a chunk's output index (the list of its output files), in bytes. An entry takes about 100 bytes.
+/// Maximum size of a chunk's output index (the list of its output files), in bytes. An entry takes
+/// about 100 bytes.
 const OUTPUT_INDEX_SIZE_MAX: u64 = 256 << 20;
 
 /// Output indexes that lie within this many bytes of each other are fetched in one read.
@@ -75,7 +76,8 @@ impl Connection {
         }
     }
 
-    /// Stores a local file. If the file is stored already, the storage node verifies and repairs its copy.
+    /// Stores a local file. If the file is stored already, the storage node verifies and repairs
+    /// its copy.
     pub fn put_file(&mut self, path: &Path) -> Result<Staged, ClientError> {
         let staged = self.describe(&InputSource::Local(path.to_owned()))?;
         let content = Source::of_file(path).map_err(put_failed)?;
@@ -90,8 +92,8 @@ impl Connection {
         Ok(staged)
     }
 
-    /// Stores the local files that are not stored yet. Each comes with the result of `describe`. Returns which of them
-    /// were new to the masters.
+    /// Stores the local files that are not stored yet. Each comes with the result of `describe`.
+    /// Returns which of them were new to the masters.
     pub fn upload_each(&mut self, files: &[(&Path, Staged)]) -> Result<Vec<bool>, ClientError> {
         let staged: Vec<Staged> = files.iter().map(|(_, staged)| *staged).collect();
         self.begin_transfer(staged.iter().map(|staged| staged.length).sum());
@@ -110,8 +112,8 @@ impl Connection {
             .map(|_| ())
     }
 
-    /// Writes a stored file or a piece of one to `into`, and returns the number of bytes. For a whole file, only
-    /// verified bytes are written; a piece cannot be verified.
+    /// Writes a stored file or a piece of one to `into`, and returns the number of bytes. For a
+    /// whole file, only verified bytes are written; a piece cannot be verified.
     pub fn read_to(
         &mut self,
         address: FileAddress,
@@ -128,8 +130,8 @@ impl Connection {
         self.finish_download(download, into)
     }
 
-    /// Like `read_to`, for a piece that the caller verifies. If no storage node has a correct copy of the file, a
-    /// damaged one may still contain the right bytes.
+    /// Like `read_to`, for a piece that the caller verifies. If no storage node has a correct copy
+    /// of the file, a damaged one may still contain the right bytes.
     pub(crate) fn read_verified(
         &mut self,
         address: FileAddress,
@@ -163,8 +165,8 @@ impl Connection {
         self.finish_download(download, into)
     }
 
-    /// Completes `part`, an interrupted download, and returns the file's length. The download resumes at the first
-    /// block that is missing or wrong.
+    /// Completes `part`, an interrupted download, and returns the file's length. The download
+    /// resumes at the first block that is missing or wrong.
     pub fn read_rest(&mut self, file: FileId, part: &mut File) -> Result<u64, ReadError> {
         let record = self.file(file)?.ok_or_else(|| file_unknown(file))?;
         let mut download = Download::of_file(
@@ -194,8 +196,8 @@ impl Connection {
         self.finish_download(download, part)
     }
 
-    /// Lists the outputs of each chunk. A list that cannot be read, for example because its file is lost, does not
-    /// affect the others: the inner `Err` has the reason.
+    /// Lists the outputs of each chunk. A list that cannot be read, for example because its file is
+    /// lost, does not affect the others: the inner `Err` has the reason.
     pub fn outputs_of(
         &mut self,
         chunks: &[ChunkRecord],
@@ -236,7 +238,8 @@ impl Connection {
         Ok(chunks.iter().map(list).collect())
     }
 
-    /// Reads the output index of each bundle that has one. Indexes that are close together are read in one piece.
+    /// Reads the output index of each bundle that has one. Indexes that are close together are read
+    /// in one piece.
     pub(crate) fn output_indexes(
         &mut self,
         bundles: &[Bundle],
@@ -268,8 +271,8 @@ impl Connection {
             let length = near.iter().map(|at| end(&bundles[*at])).max().unwrap_or(0) - first.offset;
             let piece = Some((first.offset, length));
             let mut bytes = Vec::new();
-            // It is safe to read from a damaged copy: a damaged index fails to decode, or its hashes do not match the
-            // files.
+            // It is safe to read from a damaged copy: a damaged index fails to decode, or its
+            // hashes do not match the files.
             self.read_verified(
                 FileAddress {
                     file: first.file,
@@ -296,7 +299,8 @@ impl Connection {
         Ok(bytes)
     }
 
-    /// Begins a transfer of several files. Until `end_transfer`, progress is reported relative to `total` bytes.
+    /// Begins a transfer of several files. Until `end_transfer`, progress is reported relative to
+    /// `total` bytes.
     pub(crate) fn begin_transfer(&mut self, total: u64) {
         self.transfer = Some((0, total));
     }

@@ -8,7 +8,8 @@ use wire::{ChunkSet, ErrorCode, FixedPart, JobId, SubmitGraph, ToClient, limit};
 
 use crate::{ClientError, Connection, JobDraft, JobRequest, Submitted};
 
-/// Jobs that have not been submitted. Each may depend only on earlier jobs of the graph and on existing jobs.
+/// Jobs that have not been submitted. Each may depend only on earlier jobs of the graph and on
+/// existing jobs.
 #[derive(Debug, Clone)]
 pub struct GraphDraft {
     /// The ID of the graph. Submitting the same draft again does not create a second graph.
@@ -24,7 +25,8 @@ pub struct GraphDraft {
 pub struct Resumption {
     pub job: JobId,
     pub earlier: JobRecord,
-    /// The chunks that run; `None` = all that have not finished. The other unfinished ones are canceled.
+    /// The chunks that run; `None` = all that have not finished. The other unfinished ones are
+    /// canceled.
     pub only: Option<ChunkSet>,
 }
 
@@ -40,8 +42,9 @@ impl GraphDraft {
 }
 
 impl Connection {
-    /// Submits all jobs of a graph, or none. Returns when a majority of the masters has stored them. The jobs are
-    /// numbered consecutively after the graph. A single job is submitted by itself.
+    /// Submits all jobs of a graph, or none. Returns when a majority of the masters has stored
+    /// them. The jobs are numbered consecutively after the graph. A single job is submitted by
+    /// itself.
     pub fn submit_graph(&mut self, draft: &GraphDraft) -> Result<Submitted, ClientError> {
         if draft.resumed.is_empty() {
             self.submit_jobs(draft)
@@ -121,7 +124,8 @@ impl Connection {
         Ok(jobs)
     }
 
-    /// Returns the request that submits the same job. `None` for a graph, or if only the job's owner may see it.
+    /// Returns the request that submits the same job. `None` for a graph, or if only the job's
+    /// owner may see it.
     pub fn request_of(&mut self, job: &JobRecord) -> Result<Option<JobRequest>, ClientError> {
         if job.num_jobs.is_some() {
             return Ok(None);

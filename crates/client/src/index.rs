@@ -1,7 +1,9 @@
-//! Indexes: what this user's clients remember about local files, so that they need not read them again.
+//! Indexes: what this user's clients remember about local files, so that they need not read them
+//! again.
 //!
-//! An index maps stamps to hashes, and is a file in the user's cache directory. It may be lost or unwritable at any
-//! time: then files are read again, and nothing is taken for a result of an earlier `zg job get`.
+//! An index maps stamps to hashes, and is a file in the user's cache directory. It may be lost or
+//! unwritable at any time: then files are read again, and nothing is taken for a result of an
+//! earlier `zg job get`.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,8 +96,8 @@ impl HashIndex {
         Self::open("written", directory)
     }
 
-    /// The results that were added to a directory, and not put in the place of an input, each with the hash of the
-    /// command that has made it.
+    /// The results that were added to a directory, and not put in the place of an input, each with
+    /// the hash of the command that has made it.
     pub(crate) fn of_added(directory: &Path) -> Self {
         Self::open("added", directory)
     }
@@ -230,13 +232,14 @@ pub fn row_hash(command: Hash, row: &TableRow) -> Hash {
     }
 }
 
-/// The files and directories that `zg job get` has added anywhere, and whose content has not changed since.
+/// The files and directories that `zg job get` has added anywhere, and whose content has not
+/// changed since.
 #[derive(Debug, Default)]
 pub struct AddedResults(RefCell<BTreeMap<PathBuf, HashIndex>>);
 
 impl AddedResults {
-    /// True for an added file, and for an added directory with nothing else in it. With `commands`, only what these
-    /// have made counts. `path` must be canonical.
+    /// True for an added file, and for an added directory with nothing else in it. With `commands`,
+    /// only what these have made counts. `path` must be canonical.
     pub fn contains(
         &self,
         path: &Path,
@@ -327,7 +330,8 @@ fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// The directory of the indexes, which only this user can write. A user without a home has it in `/tmp`.
+/// The directory of the indexes, which only this user can write. A user without a home has it in
+/// `/tmp`.
 fn cache_directory() -> Option<PathBuf> {
     let variable = |name| {
         std::env::var_os(name)

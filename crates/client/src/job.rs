@@ -82,7 +82,8 @@ impl JobDraft {
         ))
     }
 
-    /// Keeps only some chunks, with their numbers, and so with their rows. `chunks` are positions in the array, in order.
+    /// Keeps only some chunks, with their numbers, and so with their rows. `chunks` are positions
+    /// in the array, in order.
     pub fn retain(&mut self, chunks: &[u32]) {
         let array = &mut self.spec.array;
         let mut parts: Vec<(u64, u64, u64)> = Vec::new();
@@ -120,8 +121,8 @@ impl JobDraft {
 }
 
 impl Connection {
-    /// Returns the ID for a new job or graph. It is derived from this account's idempotency key, if there is one. A key
-    /// that is a UUID is used as the ID.
+    /// Returns the ID for a new job or graph. It is derived from this account's idempotency key, if
+    /// there is one. A key that is a UUID is used as the ID.
     pub fn new_job_id(&mut self, key: Option<&str>) -> Result<JobId, ClientError> {
         let Some(key) = key.filter(|key| !key.is_empty()) else {
             return Ok(JobId::now());
@@ -135,8 +136,9 @@ impl Connection {
         ))
     }
 
-    /// If a job with this draft's ID exists, copies its time-dependent settings into the draft: the begin time, the
-    /// jobs that it reuses and, with `is_singleton`, the dependencies. A repeated request is then equal to the first.
+    /// If a job with this draft's ID exists, copies its time-dependent settings into the draft: the
+    /// begin time, the jobs that it reuses and, with `is_singleton`, the dependencies. A repeated
+    /// request is then equal to the first.
     pub(crate) fn keep_first_times(
         &mut self,
         draft: &mut JobDraft,
@@ -228,7 +230,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Submits a job. Returns when a majority of the masters has stored it. The job's files must already be stored.
+    /// Submits a job. Returns when a majority of the masters has stored it. The job's files must
+    /// already be stored.
     pub fn submit(&mut self, draft: &JobDraft) -> Result<Submitted, ClientError> {
         let sender = self.cluster.node;
         draft.check()?;
@@ -246,7 +249,8 @@ impl Connection {
         })
     }
 
-    /// Holds or releases a job, or changes one of its settings, such as the priority. Returns false if nothing changed.
+    /// Holds or releases a job, or changes one of its settings, such as the priority. Returns false
+    /// if nothing changed.
     pub fn change_job(&mut self, job: JobId, step: JobStep) -> Result<bool, ClientError> {
         let sender = self.cluster.node;
         let body = step.to_record();
@@ -281,7 +285,8 @@ impl Connection {
         })
     }
 
-    /// Returns a new draft with the job's definition, including later changes. Restricted to its owner and operators.
+    /// Returns a new draft with the job's definition, including later changes. Restricted to its
+    /// owner and operators.
     pub fn definition(&mut self, record: &JobRecord) -> Result<JobDraft, ClientError> {
         let mut draft = self.as_submitted(record)?;
         draft.spec.set_control(record.control);

@@ -31,7 +31,8 @@ pub struct FileCheck {
 }
 
 impl Connection {
-    /// Keeps a file for at least this many seconds, even if it is unused. Of a `name`, the first 255 bytes are kept.
+    /// Keeps a file for at least this many seconds, even if it is unused. Of a `name`, the first
+    /// 255 bytes are kept.
     pub fn pin_file(
         &mut self,
         file: FileId,
@@ -47,7 +48,8 @@ impl Connection {
         self.change_pin(file, &PinStep::Unpin).map(drop)
     }
 
-    /// Deletes a file. Returns false if a job or a tree still uses it; it is then deleted some time after its last use.
+    /// Deletes a file. Returns false if a job or a tree still uses it; it is then deleted some time
+    /// after its last use.
     pub fn delete_file(&mut self, file: FileId) -> Result<bool, ClientError> {
         self.change_pin(file, &PinStep::Delete)
             .map(|changed| changed > 0)
@@ -90,7 +92,8 @@ impl Connection {
         Ok(committed.changed)
     }
 
-    /// Makes every storage node verify its copies of these files. Damaged copies are replaced from others.
+    /// Makes every storage node verify its copies of these files. Damaged copies are replaced from
+    /// others.
     pub fn check_files(&mut self, records: Vec<FileRecord>) -> Result<FileCheck, ClientError> {
         let nodes = self.storage_nodes()?;
         let files = records

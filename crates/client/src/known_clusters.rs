@@ -1,6 +1,7 @@
 //! The clusters that a user has, and the one that commands use.
 //!
-//! `~/.config/ziggurat/clusters/NAME` is a cluster directory, or a link to one. The link `current` names the chosen one.
+//! `~/.config/ziggurat/clusters/NAME` is a cluster directory, or a link to one. The link `current`
+//! names the chosen one.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -62,7 +63,8 @@ impl KnownClusters {
             .expect("there are enough numbers")
     }
 
-    /// The directory of the chosen cluster, even if it is missing: commands must not go to another one instead.
+    /// The directory of the chosen cluster, even if it is missing: commands must not go to another
+    /// one instead.
     pub fn chosen(&self) -> Option<PathBuf> {
         fs::read_link(self.home.join("current"))
             .ok()
@@ -79,7 +81,8 @@ impl KnownClusters {
         }
     }
 
-    /// Adds a link to a cluster directory, unless it is known. Returns its name, which is `wanted` if that is free.
+    /// Adds a link to a cluster directory, unless it is known. Returns its name, which is `wanted`
+    /// if that is free.
     pub fn add(&self, wanted: &str, dir: &Path) -> io::Result<String> {
         let dir = dir.canonicalize()?;
         let is_same = |name: &String| {

@@ -75,7 +75,8 @@ impl Connection {
         }
     }
 
-    /// Reads a part of the ledger's journal, starting at byte `position`. Returns no bytes at the end of the journal.
+    /// Reads a part of the ledger's journal, starting at byte `position`. Returns no bytes at the
+    /// end of the journal.
     pub fn journal(&mut self, position: u64) -> Result<Vec<u8>, ClientError> {
         let part = self.ask(&ReadJournal { position })?;
         let Some((file, start)) = part.file else {
@@ -88,16 +89,16 @@ impl Connection {
             .to_vec())
     }
 
-    /// Returns the cluster's UUID, which is part of all signed data. Its bytes are in the same order as in its text
-    /// form.
+    /// Returns the cluster's UUID, which is part of all signed data. Its bytes are in the same
+    /// order as in its text form.
     pub fn ledger_uuid(&mut self) -> Result<[u8; 16], ClientError> {
         let ledger = self.view("ledger")?.body;
         let cluster = ledger["cluster"].as_str().and_then(from_uuid);
         cluster.ok_or_else(|| ClientError::Protocol("the ledger's view has no cluster UUID".into()))
     }
 
-    /// Signs a command for an account and sends it. Its nonce is the current time, or `last_nonce + 1` if the account's
-    /// last command was signed by a clock ahead of this one.
+    /// Signs a command for an account and sends it. Its nonce is the current time, or
+    /// `last_nonce + 1` if the account's last command was signed by a clock ahead of this one.
     pub fn sign(
         &mut self,
         account: Name,

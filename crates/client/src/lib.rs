@@ -1,8 +1,8 @@
 //! The client library, which provides everything that `zg` does.
 //!
-//! A `Cluster` contains the masters' addresses and the client's certificate. A `Connection` sends requests to the
-//! masters and transfers files to and from storage nodes. Clients keep no state: an acknowledged job continues without
-//! its client, and every request can be repeated.
+//! A `Cluster` contains the masters' addresses and the client's certificate. A `Connection` sends
+//! requests to the masters and transfers files to and from storage nodes. Clients keep no state: an
+//! acknowledged job continues without its client, and every request can be repeated.
 
 pub mod account;
 mod allocator;

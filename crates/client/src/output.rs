@@ -1,11 +1,12 @@
 //! Reads the output of a chunk, even while it runs, and delivers each byte once and in order.
 //!
-//! While the chunk runs, its output comes from the worker, through the leader. After the chunk has ended, the rest is
-//! read from storage.
+//! While the chunk runs, its output comes from the worker, through the leader. After the chunk has
+//! ended, the rest is read from storage.
 //!
-//! If a worker is lost, the chunk runs again, and most programs write the same output again. The repeated part is
-//! compared with the delivered bytes, and only new bytes are delivered. A program may also overwrite its output, as
-//! `echo > /dev/stderr` does. If the output no longer matches, the caller decides how to continue.
+//! If a worker is lost, the chunk runs again, and most programs write the same output again. The
+//! repeated part is compared with the delivered bytes, and only new bytes are delivered. A program
+//! may also overwrite its output, as `echo > /dev/stderr` does. If the output no longer matches,
+//! the caller decides how to continue.
 
 use std::io::{self, Write};
 
@@ -23,8 +24,8 @@ use crate::{ClientError, Connection, ReadError};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which the output of a running chunk is read.
 pub const OUTPUT_INTERVAL: Duration = Duration::from_millis(300);
-/// Maximum number of answers, 1 MiB in total, that one read fetches from a worker. The limit protects the leader, which
-/// forwards them.
+/// Maximum number of answers, 1 MiB in total, that one read fetches from a worker. The limit
+/// protects the leader, which forwards them.
 const ANSWERS_PER_READ: usize = 16;
 /// Size of the beginning of the output that is compared with the stored output.
 const HEAD_SIZE_MAX: u64 = 4 << 20;
@@ -36,7 +37,8 @@ pub struct OutputCursor {
     stream: OutputStream,
     /// Offset of the first byte to deliver.
     begin: u64,
-    /// If set, `begin` moves to this many bytes before the end as soon as the stream's length is known.
+    /// If set, `begin` moves to this many bytes before the end as soon as the stream's length is
+    /// known.
     tail: Option<u64>,
     /// Length of the stream in the last answer.
     written: u64,
@@ -75,8 +77,9 @@ pub enum ReadOutcome {
     Ended(Box<ChunkRecord>),
     /// The chunk is running, but its worker did not answer, or is just reporting the result.
     NoAnswer,
-    /// The output differs from the delivered bytes. `rerun` is the attempt that wrote the new output, or `None` if
-    /// the program overwrote its output or only a part of it was stored. `OutputCursor::restart` starts over.
+    /// The output differs from the delivered bytes. `rerun` is the attempt that wrote the new
+    /// output, or `None` if the program overwrote its output or only a part of it was stored.
+    /// `OutputCursor::restart` starts over.
     Changed { rerun: Option<u32> },
 }
 
@@ -158,7 +161,8 @@ impl OutputCursor {
         false
     }
 
-    /// Takes the next bytes and delivers the new ones. Returns false if they differ from what was delivered.
+    /// Takes the next bytes and delivers the new ones. Returns false if they differ from what was
+    /// delivered.
     fn take(&mut self, mut bytes: &[u8], to: &mut dyn Write) -> io::Result<bool> {
         if let Some(repeated) = &mut self.repeated {
             let rest = self.delivered.length - repeated.length;
@@ -198,7 +202,8 @@ impl Write for CursorWriter<'_> {
 }
 
 impl Connection {
-    /// Writes new output to `to` and flushes it, without waiting for more. Reads at most 1 MiB of a running chunk.
+    /// Writes new output to `to` and flushes it, without waiting for more. Reads at most 1 MiB of a
+    /// running chunk.
     pub fn read_new_output(
         &mut self,
         cursor: &mut OutputCursor,
@@ -272,8 +277,8 @@ impl Connection {
         }
     }
 
-    /// Waits for `OUTPUT_INTERVAL`, or until the chunk ends after log index `after` (`None` = now). Returns the next value
-    /// of `after`.
+    /// Waits for `OUTPUT_INTERVAL`, or until the chunk ends after log index `after` (`None` = now).
+    /// Returns the next value of `after`.
     pub fn wait_for_output(
         &mut self,
         cursor: &OutputCursor,
@@ -296,7 +301,8 @@ impl Connection {
         Ok(after)
     }
 
-    /// Reads from the worker. Returns `None` if the chunk is not running or the worker does not answer.
+    /// Reads from the worker. Returns `None` if the chunk is not running or the worker does not
+    /// answer.
     fn read_running(
         &mut self,
         cursor: &OutputCursor,
@@ -392,8 +398,8 @@ impl Connection {
         Ok(ReadOutcome::Ended(Box::new(chunk)))
     }
 
-    /// True if the stored output begins like the delivered output. Comparing the beginning is enough, because a program
-    /// that overwrites its output starts at the first byte.
+    /// True if the stored output begins like the delivered output. Comparing the beginning is
+    /// enough, because a program that overwrites its output starts at the first byte.
     fn has_delivered_head(
         &mut self,
         address: FileAddress,

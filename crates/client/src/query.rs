@@ -10,7 +10,8 @@ use wire::{ErrorCode, FileId, JobId, MasterAddress, NodeId, ToClient};
 use crate::{ClientError, Connection, JobSelector};
 
 impl Connection {
-    /// Sends a query to the masters. The answer includes everything that this connection has changed or seen.
+    /// Sends a query to the masters. The answer includes everything that this connection has
+    /// changed or seen.
     pub fn ask<Q: Question>(&mut self, question: &Q) -> Result<Q::Answer, ClientError> {
         let sender = self.cluster.node;
         let index = self.index;
@@ -52,7 +53,8 @@ impl Connection {
         }
     }
 
-    /// Returns the jobs of this account in the order of their numbers. With `all`, also those that have ended.
+    /// Returns the jobs of this account in the order of their numbers. With `all`, also those that
+    /// have ended.
     pub fn jobs(&mut self, all: bool) -> Result<Vec<JobRecord>, ClientError> {
         self.jobs_of(all, false)
     }
@@ -126,8 +128,8 @@ impl Connection {
         self.ask(&GetJob { job })
     }
 
-    /// Returns the selected jobs, and the jobs of selected graphs. `JobSelector::All` includes ended jobs only with
-    /// `ended_too`.
+    /// Returns the selected jobs, and the jobs of selected graphs. `JobSelector::All` includes
+    /// ended jobs only with `ended_too`.
     pub fn select_parts(
         &mut self,
         selector: &JobSelector,
@@ -142,7 +144,8 @@ impl Connection {
         Ok(parts)
     }
 
-    /// Returns the selected jobs and graphs. `JobSelector::All` includes ended ones only with `ended_too`.
+    /// Returns the selected jobs and graphs. `JobSelector::All` includes ended ones only with
+    /// `ended_too`.
     pub fn select_jobs(
         &mut self,
         selector: &JobSelector,
@@ -181,7 +184,8 @@ impl Connection {
         })
     }
 
-    /// Returns at most `limit` chunks that run on a worker, according to its last report. Newest jobs come first.
+    /// Returns at most `limit` chunks that run on a worker, according to its last report. Newest
+    /// jobs come first.
     pub fn running_on(&mut self, node: NodeId, limit: u32) -> Result<Vec<ChunkOfJob>, ClientError> {
         Ok(self
             .ask(&ListRunning {
@@ -248,7 +252,8 @@ impl Connection {
         self.list(ListFiles::default())
     }
 
-    /// Returns all nodes. New masters are added to cluster.toml, so that the next command finds them.
+    /// Returns all nodes. New masters are added to cluster.toml, so that the next command finds
+    /// them.
     pub fn nodes(&mut self) -> Result<Vec<NodeRecord>, ClientError> {
         let nodes = self.list(ListNodes::default())?;
         for address in nodes.iter().filter_map(MasterAddress::of) {
@@ -258,7 +263,8 @@ impl Connection {
                 .iter()
                 .all(|known| known.key != address.key)
             {
-                // Ignore errors: the file may belong to another user, whose own client will update it.
+                // Ignore errors: the file may belong to another user, whose own client will update
+                // it.
                 let _ = self.cluster.add_master(&address.endpoint, address.key);
             }
         }

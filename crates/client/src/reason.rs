@@ -16,8 +16,9 @@ use crate::{ClientError, Connection};
 /// Why no more chunks of a job can start now.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WaitReason {
-    /// `dependency`, `copies`, `held`, `begin`, `fund`, `cap`, `max_fails`, `no_worker`, `resources`, `limit`, `pool`,
-    /// `allocation`, `priority`, `reserved`, `paused`, `retry` or `unknown`.
+    /// `dependency`, `copies`, `held`, `begin`, `fund`, `cap`, `max_fails`, `no_worker`,
+    /// `resources`, `limit`, `pool`, `allocation`, `priority`, `reserved`, `paused`, `retry` or
+    /// `unknown`.
     pub code: &'static str,
     pub text: String,
     /// The answer of the primary load balancer, if it was asked.
@@ -95,7 +96,8 @@ const EXPLAIN_INTERVAL: Duration = Duration::from_secs(1);
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Connection {
-    /// Returns why chunks of the job are waiting. `None` if all of them are running or have ended normally.
+    /// Returns why chunks of the job are waiting. `None` if all of them are running or have ended
+    /// normally.
     pub fn wait_reason(&mut self, job: &JobRecord) -> Result<Option<WaitReason>, ClientError> {
         if let Some(reason) = logged_reason(job) {
             return Ok(Some(reason));

@@ -120,7 +120,8 @@ impl Failure {
                 format!(". {}", self.hint)
             };
             let text = format!("error: {}{next}", self.message.trim_end_matches('.'));
-            // Newlines in file names are replaced. Our own line breaks are followed by two spaces, and are kept.
+            // Newlines in file names are replaced. Our own line breaks are followed by two spaces,
+            // and are kept.
             let lines: Vec<String> = text
                 .split("\n  ")
                 .map(|line| printable(line.as_bytes()))

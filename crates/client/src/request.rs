@@ -1,11 +1,12 @@
-//! The request for a job: the one definition of its options. Flags, `#ZG` lines, graph files, `sbatch`, REST and Python
-//! all fill it, and its comments are the help text and the OpenAPI description.
+//! The request for a job: the one definition of its options. Flags, `#ZG` lines, graph files,
+//! `sbatch`, REST and Python all fill it, and its comments are the help text and the OpenAPI
+//! description.
 //!
 //! A request becomes a job in three steps:
 //! 1. `zg` replaces what is local to its machine, such as paths, by stored files and plain values.
 //! 2. `Connection::draft` looks up the files and jobs that the request names.
-//! 3. `JobRequest::to_draft` builds the spec. It reads no file, variable or clock, and refuses what is still local.
-//!    That step and its reverse are in `spec.rs`.
+//! 3. `JobRequest::to_draft` builds the spec. It reads no file, variable or clock, and refuses what
+//!    is still local. That step and its reverse are in `spec.rs`.
 
 mod cache;
 mod graph;
@@ -61,7 +62,8 @@ pub struct JobRequest {
     /// The program, which is looked up on the worker, and its arguments
     #[arg(skip)]
     pub command: Vec<Text>,
-    /// Text of a script to run as the program. For a binary: the prefix base64: and its encoded bytes
+    /// Text of a script to run as the program. For a binary: the prefix base64: and its encoded
+    /// bytes
     #[arg(skip)]
     pub program: Option<ProgramBytes>,
     /// Address of a stored file to run as the program
@@ -80,35 +82,40 @@ pub struct JobRequest {
 
     /// Run one chunk for each number, e.g. 1-1000, 1-1000:2 or 1,3,5-8
     ///
-    /// Add %N to run at most N chunks at the same time, e.g. 1-1000%50. If the job has a table, the numbers select its
-    /// rows, which count from 1.
+    /// Add %N to run at most N chunks at the same time, e.g. 1-1000%50. If the job has a table, the
+    /// numbers select its rows, which count from 1.
     #[arg(short, long, value_name = "LIST", allow_hyphen_values = true, help_heading = COMMON)]
     pub array: Option<Array>,
     /// File or directory that each chunk finds in its working directory; can be repeated
     ///
-    /// SRC is a local path, the UUID of a stored file, or a quoted pattern such as '*.csv'. DST is the path that the
-    /// program uses [default: the name of SRC]; for a pattern, DST is the directory in which the files appear.
-    /// $ZG_INPUT_DIR contains the same files, read-only. With executable:UUID, a stored file can be run.
+    /// SRC is a local path, the UUID of a stored file, or a quoted pattern such as '*.csv'. DST is
+    /// the path that the program uses [default: the name of SRC]; for a pattern, DST is the
+    /// directory in which the files appear. $ZG_INPUT_DIR contains the same files, read-only. With
+    /// executable:UUID, a stored file can be run.
     ///
-    /// `--input .` makes this folder the working directory. That is the default if the command names something in it,
-    /// or if it has a Makefile, pyproject.toml or .zgignore. Its files then keep their paths, even ignored ones. A path
-    /// with a column, such as 'reads/{sample}.fq', gives each chunk only its own file.
+    /// `--input .` makes this folder the working directory. That is the default if the command
+    /// names something in it, or if it has a Makefile, pyproject.toml or .zgignore. Its files then
+    /// keep their paths, even ignored ones. A path with a column, such as 'reads/{sample}.fq',
+    /// gives each chunk only its own file.
     ///
-    /// SRC may be a URL: s3://BUCKET/PREFIX, hdfs://HOST:PORT/PATH, or https:// for one file. Its objects are imported
-    /// once, and again only when they have changed.
+    /// SRC may be a URL: s3://BUCKET/PREFIX, hdfs://HOST:PORT/PATH, or https:// for one file. Its
+    /// objects are imported once, and again only when they have changed.
     ///
-    /// job:JOB, job:JOB.CHUNK and job:JOB/PATH select results of another job, as listed by `zg job ls`. If DST is `.`,
-    /// the results are placed directly in the working directory. A quoted pattern such as 'job:JOB/*/part.txt'
-    /// concatenates the files in chunk order. job:JOB.merged is one directory with the files of all chunks.
+    /// job:JOB, job:JOB.CHUNK and job:JOB/PATH select results of another job, as listed by
+    /// `zg job ls`. If DST is `.`, the results are placed directly in the working directory. A
+    /// quoted pattern such as 'job:JOB/*/part.txt' concatenates the files in chunk order.
+    /// job:JOB.merged is one directory with the files of all chunks.
     ///
-    /// If the other job has not ended, this one waits for it. 'job:JOB.%{CHUNK}' selects the results of the chunk with
-    /// the same number: each chunk starts when its counterpart has finished, as with --after each:JOB.
+    /// If the other job has not ended, this one waits for it. 'job:JOB.%{CHUNK}' selects the
+    /// results of the chunk with the same number: each chunk starts when its counterpart has
+    /// finished, as with --after each:JOB.
     #[arg(long, value_name = "SRC[:DST]", help_heading = COMMON)]
     #[serde(deserialize_with = "value::list")]
     pub input: Vec<Text>,
     /// Files to keep from the working directory, e.g. '*.txt'; can be repeated
     ///
-    /// A chunk fails if a pattern matches no file. `zg --json chunk list` shows the UUIDs of the stored files.
+    /// A chunk fails if a pattern matches no file. `zg --json chunk list` shows the UUIDs of the
+    /// stored files.
     #[arg(long, value_name = "GLOB", help_heading = COMMON)]
     #[serde(deserialize_with = "value::list")]
     pub output: Vec<OutputPattern>,
@@ -120,8 +127,8 @@ pub struct JobRequest {
     pub mem: Option<MemoryLimit>,
     /// GPUs per chunk, e.g. 2 or 0.25
     ///
-    /// $CUDA_VISIBLE_DEVICES names them, and the chunk sees no others. Chunks that share a GPU belong to one account,
-    /// and nothing limits their use of it.
+    /// $CUDA_VISIBLE_DEVICES names them, and the chunk sees no others. Chunks that share a GPU
+    /// belong to one account, and nothing limits their use of it.
     #[arg(long, value_name = "N", help_heading = COMMON)]
     pub gpus: Option<GpuAmount>,
     /// Maximum run time of a chunk, e.g. 90s, 1h30m or HH:MM:SS
@@ -134,20 +141,23 @@ pub struct JobRequest {
     #[arg(short, long, value_name = "N", help_heading = COMMON)]
     pub jobs: Option<Count>,
 
-    /// The factors of the job's table. Each combination of their rows is a chunk, and {NAME} is its cell of a column
+    /// The factors of the job's table. Each combination of their rows is a chunk, and {NAME} is its
+    /// cell of a column
     #[command(flatten)]
     pub table: TableSources,
 
     /// Command line for sh, instead of COMMAND, e.g. 'gzip < {file} > {file.name}.gz'
     ///
-    /// The values of columns are quoted, so that a file name is never code. Do not put quotes around them.
+    /// The values of columns are quoted, so that a file name is never code. Do not put quotes
+    /// around them.
     #[arg(long, value_name = "SCRIPT", help_heading = COMMON)]
     pub shell: Option<Text>,
-    /// Send a venv, a conda environment or another prefix, and put its bin first in PATH; can be repeated
+    /// Send a venv, a conda environment or another prefix, and put its bin first in PATH; can be
+    /// repeated
     ///
-    /// It appears read-only at the path that it has here, and workers fetch only the files that are read. An environment
-    /// is sent by default if the program lies in it, or if it is active and the folder is sent. job:JOB/DIR is an
-    /// environment that another job has built.
+    /// It appears read-only at the path that it has here, and workers fetch only the files that are
+    /// read. An environment is sent by default if the program lies in it, or if it is active and
+    /// the folder is sent. job:JOB/DIR is an environment that another job has built.
     #[arg(long, value_name = "DIR", help_heading = COMMAND)]
     #[serde(deserialize_with = "value::list")]
     #[schemars(skip)]
@@ -158,13 +168,14 @@ pub struct JobRequest {
     pub no_input: bool,
     /// Replace STR in the arguments with the chunk's line or file, or else with its number
     ///
-    /// As in xargs. STR is also replaced in --input: `-I {} --input {}` gives each chunk the file that its line names.
+    /// As in xargs. STR is also replaced in --input: `-I {} --input {}` gives each chunk the file
+    /// that its line names.
     #[arg(short = 'I', long, value_name = "STR", help_heading = COMMAND)]
     pub replace: Option<Text>,
     /// Set an environment variable; without a value, copy it from this shell
     ///
-    /// 'PREFIX*' copies all variables that begin with PREFIX. Those that find software, such as PATH, and the locale and
-    /// the time zone are copied by default.
+    /// 'PREFIX*' copies all variables that begin with PREFIX. Those that find software, such as
+    /// PATH, and the locale and the time zone are copied by default.
     #[arg(long, value_name = "NAME[=VALUE]", help_heading = COMMON)]
     #[serde(with = "value::variables")]
     #[schemars(with = "BTreeMap<String, Text>")]
@@ -175,37 +186,40 @@ pub struct JobRequest {
     pub env_all: bool,
     /// Set the variable NAME to your secret of that name; see `zg secret set`
     ///
-    /// The job holds only the name. Transfers from and to URLs get those that begin with AWS_ or HADOOP_.
+    /// The job holds only the name. Transfers from and to URLs get those that begin with AWS_ or
+    /// HADOOP_.
     #[arg(long, value_name = "NAME", help_heading = COMMAND)]
     #[serde(deserialize_with = "value::list")]
     pub secret: Vec<String>,
     /// Reuse the results of earlier chunks that had the same command, variables and inputs
     ///
-    /// They come from your last three jobs with --cache and the same name or command, or from JOB. With
-    /// --cache=refresh, all chunks run again. The worker's own programs and the network are not compared. With a
-    /// table, $ZG_CHUNK is not set. `zg job explain` says why chunks ran.
+    /// They come from your last three jobs with --cache and the same name or command, or from JOB.
+    /// With --cache=refresh, all chunks run again. The worker's own programs and the network are
+    /// not compared. With a table, $ZG_CHUNK is not set. `zg job explain` says why chunks ran.
     #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(help_heading = COMMAND)]
     pub cache: Option<CacheChoice>,
     /// Set an environment variable that differs for each chunk, e.g. SEED=7%{CHUNK}
     ///
-    /// The value may contain columns, and %{JOB}, %{CHUNK}, %{ATTEMPT}, %{RESTARTS} (the attempt minus 1), %{CPUS}, and %{NODE}, the name of
-    /// the worker. %{CHUNK:4} is padded with zeros to four digits, and %% is a percent sign. A variable with %{RESTARTS} is
-    /// not set in the first attempt.
+    /// The value may contain columns, and %{JOB}, %{CHUNK}, %{ATTEMPT}, %{RESTARTS} (the attempt
+    /// minus 1), %{CPUS}, and %{NODE}, the name of the worker. %{CHUNK:4} is padded with zeros to
+    /// four digits, and %% is a percent sign. A variable with %{RESTARTS} is not set in the first
+    /// attempt.
     #[arg(long, value_name = "NAME=VALUE", help_heading = COMMAND)]
     #[serde(with = "value::variables")]
     #[schemars(with = "BTreeMap<String, Text>")]
     pub chunk_env: Vec<Variable>,
     /// File for the program's standard input: a local path, or the UUID of a stored file
     ///
-    /// If FILE is -, the standard input of this command is used. It is read to its end before the job starts, and every
-    /// chunk gets all of it. With a column, as in `--stdin {file}`, each chunk reads its own file.
+    /// If FILE is -, the standard input of this command is used. It is read to its end before the
+    /// job starts, and every chunk gets all of it. With a column, as in `--stdin {file}`, each
+    /// chunk reads its own file.
     #[arg(long, value_name = "FILE", help_heading = COMMAND)]
     pub stdin: Option<Text>,
     /// Container image to run the command in
     ///
-    /// An archive from `docker save`, or the UUID of a stored one. Without COMMAND, the image's own command runs. The
-    /// container has no network.
+    /// An archive from `docker save`, or the UUID of a stored one. Without COMMAND, the image's own
+    /// command runs. The container has no network.
     #[arg(long, value_name = "FILE", help_heading = COMMAND)]
     pub image: Option<Text>,
     /// Fetch all inputs completely, instead of only the parts that are read
@@ -238,38 +252,45 @@ pub struct JobRequest {
     pub max_fails: Option<Count>,
     /// Send a signal to the program some time before its time limit, e.g. USR1@60s
     ///
-    /// The program can then save its state. With children:USR1@60s, its child processes get the signal instead; with steps:,
-    /// those that srun has started; with all:, the program and its children. The signal is sent only if the time limit is longer than the given time. Cannot be used with --image.
+    /// The program can then save its state. With children:USR1@60s, its child processes get the
+    /// signal instead; with steps:, those that srun has started; with all:, the program and its
+    /// children. The signal is sent only if the time limit is longer than the given time. Cannot be
+    /// used with --image.
     #[arg(long, value_name = "SIGNAL@TIME", help_heading = FAILURES)]
     pub signal: Option<Signal>,
     /// Time from SIGTERM to SIGKILL after a cancel or the time limit [default: 30s]
     ///
-    /// All processes of the chunk get this time. Workers allow at most two minutes, unless their settings say otherwise.
+    /// All processes of the chunk get this time. Workers allow at most two minutes, unless their
+    /// settings say otherwise.
     #[arg(long, value_name = "TIME", help_heading = FAILURES)]
     pub grace: Option<Delay>,
     /// Save the files in $ZG_OUTPUT_DIR at this interval while the program runs, e.g. 10m
     ///
-    /// If the worker is lost, the next attempt finds them in $ZG_PREVIOUS_DIR. Without this option, only standard
-    /// output and error are saved, every 30 s.
+    /// If the worker is lost, the next attempt finds them in $ZG_PREVIOUS_DIR. Without this option,
+    /// only standard output and error are saved, every 30 s.
     #[arg(long, value_name = "TIME", help_heading = FAILURES)]
     pub save_every: Option<Interval>,
-    /// Outputs to keep if a chunk fails or is canceled: all, streams (stdout and stderr) or none [default: all]
+    /// Outputs to keep if a chunk fails or is canceled: all, streams (stdout and stderr) or none
+    /// [default: all]
     #[arg(long, value_name = "WHAT", help_heading = FAILURES)]
     pub keep: Option<Kept>,
 
     /// Start when other jobs have ended, e.g. 36, prepare or ok:36,any:last
     ///
-    /// ok:JOB, or just JOB, waits until all chunks of JOB have finished successfully. any:JOB waits until JOB has ended
-    /// in any state, and fail:JOB until it has failed. With each:JOB, each chunk waits until the chunk of JOB with the
-    /// same number has finished; both jobs need the same --array. singleton waits until your earlier jobs with the same
-    /// --name have ended. ok:36.2 waits only for chunk 2 of job 36. If a condition can no longer be met, the chunks that wait for it are aborted.
+    /// ok:JOB, or just JOB, waits until all chunks of JOB have finished successfully. any:JOB waits
+    /// until JOB has ended in any state, and fail:JOB until it has failed. With each:JOB, each
+    /// chunk waits until the chunk of JOB with the same number has finished; both jobs need the
+    /// same --array. singleton waits until your earlier jobs with the same --name have ended.
+    /// ok:36.2 waits only for chunk 2 of job 36. If a condition can no longer be met, the chunks
+    /// that wait for it are aborted.
     #[arg(long, value_name = "LIST", value_delimiter = ',', help_heading = COMMON)]
     #[serde(deserialize_with = "value::comma_list")]
     pub after: Vec<After>,
     /// Submit the job in a held state; start it with `zg job release`
     #[arg(long, help_heading = START)]
     pub hold: bool,
-    /// Defer the start by a duration, e.g. 8h, or until a local time, e.g. 16:00 or 2027-01-31T08:00
+    /// Defer the start by a duration, e.g. 8h, or until a local time, e.g. 16:00 or
+    /// 2027-01-31T08:00
     ///
     /// A time with a zone, such as 2027-01-31T08:00:00Z, is the same on every machine.
     #[arg(long, value_name = "TIME", help_heading = START)]
@@ -287,14 +308,15 @@ pub struct JobRequest {
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new(), help_heading = START)]
     pub idempotency_key: Option<String>,
 
-    /// Amount that each chunk holds of a pool of its worker or of the cluster, e.g. matlab=1; can be repeated
+    /// Amount that each chunk holds of a pool of its worker or of the cluster, e.g. matlab=1; can
+    /// be repeated
     #[arg(long, value_name = "NAME=N", value_delimiter = ',', help_heading = WHERE)]
     #[serde(deserialize_with = "value::pair_list")]
     pub resource: Vec<PoolAmount>,
     /// Run only on workers with this label; can be repeated
     ///
-    /// A single word matches the key or the value of a label. Alternatives are separated by |, e.g. 'site=a|site=b'.
-    /// `zg node info` shows the labels of a worker.
+    /// A single word matches the key or the value of a label. Alternatives are separated by |, e.g.
+    /// 'site=a|site=b'. `zg node info` shows the labels of a worker.
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', help_heading = WHERE)]
     #[serde(deserialize_with = "value::pair_list")]
     pub require: Vec<String>,
@@ -312,13 +334,14 @@ pub struct JobRequest {
 
     /// Directory on the worker's machine to run in [default: a new one for each chunk]
     ///
-    /// For file systems that all machines share. The path may contain %{JOB}, %{CHUNK} and %%, as in --stdout.
+    /// For file systems that all machines share. The path may contain %{JOB}, %{CHUNK} and %%, as
+    /// in --stdout.
     #[arg(long, value_name = "DIR", help_heading = MACHINE)]
     pub cwd: Option<Text>,
     /// Append standard output to a file on the worker's machine, instead of keeping it as a result
     ///
-    /// The path may contain %{JOB} (the job's number), %{CHUNK} (the chunk's number) and the other placeholders of
-    /// --chunk-env. Without %{CHUNK}, all chunks append to the same file.
+    /// The path may contain %{JOB} (the job's number), %{CHUNK} (the chunk's number) and the other
+    /// placeholders of --chunk-env. Without %{CHUNK}, all chunks append to the same file.
     #[arg(long, value_name = "PATH", help_heading = MACHINE)]
     pub stdout: Option<Text>,
     /// Append standard error to a file on the worker's machine; see --stdout
@@ -342,7 +365,8 @@ pub struct JobRequest {
     #[arg(long, help_heading = MACHINE)]
     pub no_sandbox: bool,
 
-    /// Charge the job to a project of which you are a member; if the project has a fund, that pays for it
+    /// Charge the job to a project of which you are a member; if the project has a fund, that pays
+    /// for it
     #[arg(long, value_name = "NAME", help_heading = PAYMENT)]
     pub project: Option<AccountName>,
     /// Owner of the research protocol that pays for the job
@@ -353,7 +377,8 @@ pub struct JobRequest {
     pub researcher: Option<AccountName>,
     /// Run N copies of the job on workers of different owners, and accept the majority's output
     ///
-    /// The program's output must be deterministic. Standard error is not compared. A chunk without a majority fails.
+    /// The program's output must be deterministic. Standard error is not compared. A chunk without
+    /// a majority fails.
     #[arg(long, value_name = "N", help_heading = PAYMENT)]
     pub redundancy: Option<Count<2>>,
 }

@@ -1,7 +1,8 @@
-//! Signals and requeues running chunks. A requeued program is stopped, and starts again as a new attempt.
+//! Signals and requeues running chunks. A requeued program is stopped, and starts again as a new
+//! attempt.
 //!
-//! The request goes through the leader to the worker and is not logged. If the worker is lost before it reports the end
-//! of the program, the chunk is restarted anyway.
+//! The request goes through the leader to the worker and is not logged. If the worker is lost
+//! before it reports the end of the program, the chunk is restarted anyway.
 
 use wire::record::ChunkRecord;
 use wire::{
@@ -12,13 +13,14 @@ use crate::{ClientError, Connection};
 
 /// Time after which a request is repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long to wait for chunks to be listed as running. Until its worker's next heartbeat, a started chunk is
-/// still listed as waiting.
+/// How long to wait for chunks to be listed as running. Until its worker's next heartbeat, a
+/// started chunk is still listed as waiting.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 const START_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 
 impl Connection {
-    /// Requeues the running chunks among `chunks`, which must be sorted. Returns how many were requeued.
+    /// Requeues the running chunks among `chunks`, which must be sorted. Returns how many were
+    /// requeued.
     pub fn requeue(&mut self, job: JobId, chunks: &[ChunkRecord]) -> Result<usize, ClientError> {
         // Find all running chunks before stopping any: a freed slot would start the next chunk.
         let running = self.running_among(job, chunks)?;
@@ -28,7 +30,8 @@ impl Connection {
             .sum()
     }
 
-    /// Sends a signal to the running chunks among `chunks`, which must be sorted. Returns how many got it.
+    /// Sends a signal to the running chunks among `chunks`, which must be sorted. Returns how many
+    /// got it.
     pub fn signal(
         &mut self,
         job: JobId,

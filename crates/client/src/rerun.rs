@@ -12,7 +12,8 @@ pub enum Rerun<'a> {
     All,
     /// These chunks, as a job of their own.
     Only(&'a [u32]),
-    /// These chunks, none of which has finished. If possible, the new job has the results of the finished ones too.
+    /// These chunks, none of which has finished. If possible, the new job has the results of the
+    /// finished ones too.
     Repair(&'a [u32]),
 }
 
@@ -24,7 +25,8 @@ struct Replacement {
 
 impl Connection {
     /// Builds a graph that reruns chunks of `job`. `with_dependents` adds the jobs that were
-    /// aborted because of it. The new jobs have the same dependencies on each other as the old ones.
+    /// aborted because of it. The new jobs have the same dependencies on each other as the old
+    /// ones.
     pub fn again(
         &mut self,
         job: &JobRecord,
@@ -116,7 +118,8 @@ impl Connection {
         Ok(draft)
     }
 
-    /// Makes a resubmitted job wait for the results that it uses. Fails if some of them will never exist.
+    /// Makes a resubmitted job wait for the results that it uses. Fails if some of them will never
+    /// exist.
     fn wait_for_results(
         &mut self,
         draft: &mut JobDraft,
@@ -204,7 +207,8 @@ fn renew_results(draft: &mut JobDraft, jobs: &[Replacement]) -> Result<(), Clien
     Ok(())
 }
 
-/// Rewrites an input for a job that is rerun: rerun chunks supply their new results, and the others their old ones.
+/// Rewrites an input for a job that is rerun: rerun chunks supply their new results, and the others
+/// their old ones.
 fn renewed(
     result: &ResultInput,
     old: &JobRecord,
@@ -219,8 +223,8 @@ fn renewed(
         }]);
     }
 
-    // For a chunk of the old job: the job that now supplies its results, its directory in that job, and its old
-    // directory.
+    // For a chunk of the old job: the job that now supplies its results, its directory in that job,
+    // and its old directory.
     let place = |chunk: u32| {
         let directory = before.directory(chunk).unwrap_or_default();
         match after.index(before.number(chunk)) {

@@ -1,7 +1,7 @@
 //! Submits jobs that take over the finished chunks of earlier ones, so that only the others run.
 //!
-//! Such a job is submitted held, adopts the earlier results, and is then released. If the client stops in between, the
-//! job stays held: it never runs with some of the results.
+//! Such a job is submitted held, adopts the earlier results, and is then released. If the client
+//! stops in between, the job stays held: it never runs with some of the results.
 
 use wire::change::JobStep;
 use wire::limit::RESULTS_MAX;

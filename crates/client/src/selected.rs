@@ -118,8 +118,8 @@ pub fn parts_of(
     Ok(parts)
 }
 
-/// Describes the chunks that did not finish, e.g. as `3 unfinished chunks`, or as `1 failed chunk` if the job has
-/// ended.
+/// Describes the chunks that did not finish, e.g. as `3 unfinished chunks`, or as `1 failed chunk`
+/// if the job has ended.
 pub fn not_finished(job: &JobRecord, count: u64) -> String {
     let has_ended = job.counts.waiting + job.counts.running == 0;
     let word = match has_ended {

@@ -1,5 +1,5 @@
-//! Parses selections of jobs, such as `5`, `1,3,5-8`, `2-10:2`, `all`, `last`, a name or the beginning of a UUID, and of
-//! chunks, such as `36.1` or `36.1-3`.
+//! Parses selections of jobs, such as `5`, `1,3,5-8`, `2-10:2`, `all`, `last`, a name or the
+//! beginning of a UUID, and of chunks, such as `36.1` or `36.1-3`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -47,13 +47,15 @@ impl FromStr for Selector {
     }
 }
 
-/// True if a word consists of digits and the signs of lists. Unless it is one number, it is not a name.
+/// True if a word consists of digits and the signs of lists. Unless it is one number, it is not a
+/// name.
 fn is_numeric(word: &str) -> bool {
     word.bytes()
         .all(|byte| byte.is_ascii_digit() || b",-:%[]".contains(&byte))
 }
 
-/// Splits `JOB.CHUNKS` at its last dot, unless that is part of a name such as `train.py`. After `name:`, every dot is.
+/// Splits `JOB.CHUNKS` at its last dot, unless that is part of a name such as `train.py`. After
+/// `name:`, every dot is.
 pub fn split_job(text: &str) -> (&str, Option<&str>) {
     let Some((job, chunks)) = text.rsplit_once('.').filter(|_| !text.starts_with("name:")) else {
         return (text, None);
@@ -74,8 +76,8 @@ impl FromStr for JobSelector {
             return Ok(Self::All);
         }
         let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        // Job UUIDs begin with a timestamp, whose first digit will be 0 for centuries. Job numbers never begin with 0.
-        // So `0192-3` is a prefix, and `5-8` is a range.
+        // Job UUIDs begin with a timestamp, whose first digit will be 0 for centuries. Job numbers
+        // never begin with 0. So `0192-3` is a prefix, and `5-8` is a range.
         let is_prefix = text.starts_with('0') && text.len() >= 4 && !text.contains([',', ':']);
         if is_number || is_prefix || !is_numeric(text) || text.parse::<JobId>().is_ok() {
             return Ok(Self::One(text.into()));

@@ -1,4 +1,5 @@
-//! Runs commands in the sandbox of a running chunk, and relays their input and output through the masters.
+//! Runs commands in the sandbox of a running chunk, and relays their input and output through the
+//! masters.
 
 use wire::limit::OUTPUT_READ_SIZE_MAX;
 use wire::{
@@ -40,7 +41,8 @@ pub enum SessionState {
     Ended(u8),
     /// The chunk is not running.
     NotRunning,
-    /// The worker has dropped the session: the chunk has ended, or this client was silent for too long.
+    /// The worker has dropped the session: the chunk has ended, or this client was silent for too
+    /// long.
     Lost,
 }
 
@@ -102,8 +104,8 @@ fn position(stream: OutputStream) -> usize {
 }
 
 impl Connection {
-    /// Sends input to the command and returns at most `length` new bytes of a stream. A terminal has only standard
-    /// output. The command is killed if this is not called for a minute.
+    /// Sends input to the command and returns at most `length` new bytes of a stream. A terminal
+    /// has only standard output. The command is killed if this is not called for a minute.
     pub fn converse(
         &mut self,
         session: &mut Session,
@@ -140,7 +142,8 @@ impl Connection {
         session.input.drain(..taken as usize);
         session.taken += taken;
         session.received[position(stream)] += output.len() as u64;
-        // If the command could not start, keep sending it: the request for standard error is answered with the reason.
+        // If the command could not start, keep sending it: the request for standard error is
+        // answered with the reason.
         session.has_started |= !read.has_ended;
 
         let state = if read.has_ended {

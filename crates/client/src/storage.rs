@@ -1,4 +1,5 @@
-//! The storage nodes of a connection: which one receives uploads, and from which ones files are read.
+//! The storage nodes of a connection: which one receives uploads, and from which ones files are
+//! read.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -69,8 +70,8 @@ impl Connection {
         self.connect_storage(&node)
     }
 
-    /// Switches uploads to the next storage node that is not in `excluded`, because the current one is silent or full.
-    /// Returns `None` if all are excluded.
+    /// Switches uploads to the next storage node that is not in `excluded`, because the current one
+    /// is silent or full. Returns `None` if all are excluded.
     pub(crate) fn next_storage(
         &mut self,
         excluded: &BTreeSet<NodeId>,
@@ -93,8 +94,8 @@ impl Connection {
         self.connect_storage(next).map(Some)
     }
 
-    /// Asks a storage node which of `files` it has. Returns `None` if it does not answer within `timeout`. The request
-    /// is sent once, because with `true` the node reads all files each time.
+    /// Asks a storage node which of `files` it has. Returns `None` if it does not answer within
+    /// `timeout`. The request is sent once, because with `true` the node reads all files each time.
     pub(crate) fn have(
         &mut self,
         storage: PeerId,
@@ -157,7 +158,8 @@ impl Connection {
         }
     }
 
-    /// Returns the messages received from `peer`, each with all its frames. Messages from other peers are dropped.
+    /// Returns the messages received from `peer`, each with all its frames. Messages from other
+    /// peers are dropped.
     pub(crate) fn messages_from(&mut self, peer: PeerId) -> Vec<Vec<Frame>> {
         let mut messages = Vec::new();
         self.endpoint
@@ -178,8 +180,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Fetches the list of storage nodes from the masters, and passes it to the download. Returns true if it contains a
-    /// new node or connection.
+    /// Fetches the list of storage nodes from the masters, and passes it to the download. Returns
+    /// true if it contains a new node or connection.
     fn update_holders(&mut self, download: &mut Download) -> Result<bool, ClientError> {
         let nodes = match self.storage_nodes() {
             Ok(nodes) => nodes,
@@ -231,8 +233,8 @@ impl Connection {
     ) -> Result<T, ClientError> {
         let mut received_at = self.clock.now();
         let mut silent_since = received_at;
-        // The first turn does not wait. It handles messages that arrived while a slow writer was busy: that time does
-        // not count as silence of the node.
+        // The first turn does not wait. It handles messages that arrived while a slow writer was
+        // busy: that time does not count as silence of the node.
         let mut deadline = received_at;
         loop {
             self.check_signals()?;

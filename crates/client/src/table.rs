@@ -50,7 +50,8 @@ pub struct SentChunkFiles {
 }
 
 impl SentChunkFiles {
-    /// The local paths of the files and directories of the chunk with this index. Each comes with the input that names it.
+    /// The local paths of the files and directories of the chunk with this index. Each comes with
+    /// the input that names it.
     pub fn of_chunk(&self, index: u32) -> Result<Vec<(FilePlace, &ChunkInput)>, ClientError> {
         let JobSpec {
             array,

@@ -1,7 +1,7 @@
 //! Results of tasks and their details, in the JSON format of the Stevedore API (ledger spec §6).
 //!
-//! A result is a job, and a detail is one of its chunks. The ledger maps results to jobs; their state comes from the
-//! masters.
+//! A result is a job, and a detail is one of its chunks. The ledger maps results to jobs; their
+//! state comes from the masters.
 
 use ledger::Rejection;
 use serde_json::{Map, Value, json};
@@ -37,13 +37,14 @@ pub enum TaskStop {
     Kill,
 }
 
-/// The progress of a result: the number of details in each of `STATUSES`, the start time of the first detail, and the
-/// end time of the last. Times are in microseconds.
+/// The progress of a result: the number of details in each of `STATUSES`, the start time of the
+/// first detail, and the end time of the last. Times are in microseconds.
 struct Progress {
     counts: [u64; 6],
     started_us: u64,
     ended_us: u64,
-    /// Number of the job. `None` if it was deleted, or has ended and is not shared with this account.
+    /// Number of the job. `None` if it was deleted, or has ended and is not shared with this
+    /// account.
     job: Option<u64>,
 }
 
@@ -137,7 +138,8 @@ impl Connection {
         Ok(result_json(&run, &self.progress(&run)?))
     }
 
-    /// Returns a page of details after the detail `after`, and the key after which the next page begins.
+    /// Returns a page of details after the detail `after`, and the key after which the next page
+    /// begins.
     pub fn details(
         &mut self,
         id: &str,
@@ -171,8 +173,8 @@ impl Connection {
         Ok(detail_json(&run, &job, &chunk, digest))
     }
 
-    /// Returns the hexadecimal digests that identify the outputs of chunks. `None` for a chunk that has not finished,
-    /// and for all chunks if storage does not answer.
+    /// Returns the hexadecimal digests that identify the outputs of chunks. `None` for a chunk that
+    /// has not finished, and for all chunks if storage does not answer.
     fn output_digests(
         &mut self,
         chunks: &[ChunkRecord],
@@ -316,8 +318,8 @@ impl Connection {
         self.progress_among(run, &mut None)
     }
 
-    /// The progress of a run. `live` caches the list of all unfinished jobs, because the jobs of other accounts can be
-    /// listed but not looked up.
+    /// The progress of a run. `live` caches the list of all unfinished jobs, because the jobs of
+    /// other accounts can be listed but not looked up.
     fn progress_among(
         &mut self,
         run: &Value,
@@ -352,7 +354,8 @@ fn seconds(us: u64) -> Option<u64> {
     (us != 0).then_some(us / 1_000_000)
 }
 
-/// Returns the run time in seconds: `None` until the end, and 0 for a detail that was stopped before it started.
+/// Returns the run time in seconds: `None` until the end, and 0 for a detail that was stopped
+/// before it started.
 fn duration(start: Option<u64>, end: Option<u64>) -> Option<u64> {
     end.map(|end| start.map_or(0, |start| end.saturating_sub(start)))
 }

@@ -1,7 +1,8 @@
 //! Stores local directories as trees, and writes stored trees as local directories.
 //!
-//! Files are collected first (`walk.rs`), then hashed (`pack.rs`), and read again when they are sent, so large files are
-//! never held in memory. The tree itself is stored last, so a stored tree implies that all its files are stored.
+//! Files are collected first (`walk.rs`), then hashed (`pack.rs`), and read again when they are
+//! sent, so large files are never held in memory. The tree itself is stored last, so a stored tree
+//! implies that all its files are stored.
 
 mod pack;
 mod walk;
@@ -35,7 +36,8 @@ pub struct LocalTree {
 }
 
 impl LocalTree {
-    /// Hashes the files of a set that `index` does not know. `root` is the directory that they come from.
+    /// Hashes the files of a set that `index` does not know. `root` is the directory that they come
+    /// from.
     pub fn read(root: &Path, set: &FileSet, index: &mut HashIndex) -> Result<Self, ClientError> {
         let (bytes, contents) = pack::pack(set, index, node::Clock::new().wall())?;
         index.save();
@@ -77,7 +79,8 @@ impl LocalTree {
 }
 
 impl Connection {
-    /// Stores the files of a directory that are not stored yet. Returns false if the tree was stored already.
+    /// Stores the files of a directory that are not stored yet. Returns false if the tree was
+    /// stored already.
     pub fn put_tree(&mut self, tree: &LocalTree, trust: Trust) -> Result<bool, ClientError> {
         let staged = tree.staged();
         let parts: Vec<Staged> = tree
@@ -121,7 +124,8 @@ impl Connection {
         Tree::decode(bytes).map_err(|error| ClientError::Protocol(format!("{file}: {error}")))
     }
 
-    /// Writes a stored tree as the new directory `root`. After an error, an incomplete directory may be left.
+    /// Writes a stored tree as the new directory `root`. After an error, an incomplete directory
+    /// may be left.
     pub fn get_tree(&mut self, tree: &Tree<Vec<u8>>, root: &Path) -> Result<(), ReadError> {
         let total = tree.files().iter().map(|file| file.length.get()).sum();
         let created = std::fs::create_dir(root).and_then(|()| DirectoryHandle::open(root));

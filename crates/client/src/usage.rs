@@ -62,7 +62,8 @@ impl Connection {
             .find(|project| project.name == name))
     }
 
-    /// The ledger's view of the protocol that is the fund of a project. `None` if there is no such project or fund.
+    /// The ledger's view of the protocol that is the fund of a project. `None` if there is no such
+    /// project or fund.
     pub fn fund_of(&mut self, name: AccountId) -> Result<Option<Value>, ClientError> {
         let Some(project) = self.project(name)? else {
             return Ok(None);
@@ -129,7 +130,8 @@ pub fn summary(used: &MeteredUse) -> Option<String> {
     ))
 }
 
-/// Formats billionths of a ZIG with the ledger's four decimals, or with more if it would look like nothing.
+/// Formats billionths of a ZIG with the ledger's four decimals, or with more if it would look like
+/// nothing.
 pub fn cost_text(nanos: u64) -> String {
     let decimals = if (1..1_000_000).contains(&nanos) {
         7

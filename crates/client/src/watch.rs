@@ -1,4 +1,5 @@
-//! Waits for changes of jobs: watches the events after a log index, and queries the state when something has changed.
+//! Waits for changes of jobs: watches the events after a log index, and queries the state when
+//! something has changed.
 
 use wire::event::LogEvent;
 use wire::record::JobRecord;
@@ -21,7 +22,8 @@ pub struct Change {
 }
 
 impl Connection {
-    /// Waits for changes of `job` after log index `after`, for two seconds at most and not beyond `end`.
+    /// Waits for changes of `job` after log index `after`, for two seconds at most and not beyond
+    /// `end`.
     pub fn watch_job(
         &mut self,
         job: JobId,
@@ -76,7 +78,8 @@ impl Connection {
         Ok(change)
     }
 
-    /// Waits until a job has ended, and returns its record. Calls `progress` with each newer record.
+    /// Waits until a job has ended, and returns its record. Calls `progress` with each newer
+    /// record.
     pub fn wait_job(
         &mut self,
         job: JobId,
@@ -92,7 +95,8 @@ impl Connection {
                 return Ok(record);
             }
 
-            // A job with many chunks changes all the time, so its record is read at most once per second.
+            // A job with many chunks changes all the time, so its record is read at most once per
+            // second.
             let query_at = self.clock.now() + QUERY_INTERVAL;
             let mut after = self.index;
             loop {

@@ -1,5 +1,5 @@
-//! Tests the requests that the client sends and how it handles the answers. The masters follow a script, but the
-//! sockets are real.
+//! Tests the requests that the client sends and how it handles the answers. The masters follow a
+//! script, but the sockets are real.
 //!
 //! To show that the client acts at once, a test disables the timers that would make it act later.
 //! The default times are tested without a clock, in `src/connection/resend.rs`.
@@ -20,7 +20,8 @@ use wire::{
     JobState, Kind, Message, NodeId, Record, WallTime, WatchBatch, Writer, error_frame,
 };
 
-/// Returns the frames that answer a message. The second argument counts the messages received before it.
+/// Returns the frames that answer a message. The second argument counts the messages received
+/// before it.
 type Script = Box<dyn FnMut(Message<'_>, usize) -> Vec<Vec<u8>> + Send>;
 
 const MASTER: NodeId = NodeId([1; 16]);

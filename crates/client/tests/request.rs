@@ -1,4 +1,5 @@
-//! A request has one meaning, whether it comes as flags or as JSON, and a printed request gives the same job again.
+//! A request has one meaning, whether it comes as flags or as JSON, and a printed request gives the
+//! same job again.
 
 use clap::Parser;
 use client::request::{GraphRequest, ParentJob, Referents};

@@ -1,7 +1,8 @@
 //! Creates files below a directory without following any link.
 //!
-//! The names come from jobs, and the directory may already hold links that a job has chosen. Each component of a name
-//! is opened relative to the one before it, so the kernel never resolves more than one name at a time.
+//! The names come from jobs, and the directory may already hold links that a job has chosen. Each
+//! component of a name is opened relative to the one before it, so the kernel never resolves more
+//! than one name at a time.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -47,8 +48,8 @@ impl DirectoryHandle {
         .into())
     }
 
-    /// Returns the place of a relative path, and creates the directories above it. Fails if one of them is a link or a
-    /// file, or if a component is not a plain name.
+    /// Returns the place of a relative path, and creates the directories above it. Fails if one of
+    /// them is a link or a file, or if a component is not a plain name.
     pub fn entry(&self, path: &[u8]) -> io::Result<DirectoryEntry> {
         let mut entry: Option<DirectoryEntry> = None;
         for name in path.split(|byte| *byte == b'/') {

@@ -1,4 +1,5 @@
-//! Composes trees from results that are already stored. A tree only refers to the bytes, so nothing is copied.
+//! Composes trees from results that are already stored. A tree only refers to the bytes, so nothing
+//! is copied.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -20,12 +21,12 @@ pub struct PlacedResult<'a> {
 pub trait ComposeTree {
     type Error;
 
-    /// Returns the hash and length of a whole stored file. `None` if it is damaged, so that only parts of it can be
-    /// read.
+    /// Returns the hash and length of a whole stored file. `None` if it is damaged, so that only
+    /// parts of it can be read.
     fn describe(&mut self, file: FileId) -> Result<Option<(Hash, u64)>, Self::Error>;
 
-    /// Stores the result at this position again as a separate file. Needed if the result is in a damaged file, or if it
-    /// has holes, which trees do not support.
+    /// Stores the result at this position again as a separate file. Needed if the result is in a
+    /// damaged file, or if it has holes, which trees do not support.
     fn store_again(&mut self, position: usize) -> Result<(Hash, u64), Self::Error>;
 }
 
@@ -79,7 +80,8 @@ struct Composer<'c, C> {
 }
 
 impl<C: ComposeTree> Composer<'_, C> {
-    /// Adds an entry. For a directory, returns its position and its children, which the caller adds later.
+    /// Adds an entry. For a directory, returns its position and its children, which the caller adds
+    /// later.
     fn add<'a, 'b>(
         &mut self,
         name: &[u8],

@@ -1,4 +1,5 @@
-//! Reads a file, or a piece of one, into memory, block by block and in order: a [`Supply`] without a cache.
+//! Reads a file, or a piece of one, into memory, block by block and in order: a [`Supply`] without
+//! a cache.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +19,8 @@ const BLOCK: u64 = BLOCK_SIZE as u64;
 /// Messages handled per turn.
 const MESSAGES_PER_TURN_MAX: usize = 64;
 
-/// The download of one file or piece. The caller sets the holders, which are the nodes to read from, and is responsible
-/// for the timeout.
+/// The download of one file or piece. The caller sets the holders, which are the nodes to read
+/// from, and is responsible for the timeout.
 #[derive(Debug)]
 pub struct Download {
     node: NodeId,
@@ -49,8 +50,8 @@ pub struct Download {
 }
 
 impl Download {
-    /// Creates the download of a whole file. Its requests carry the node id `node`, and are numbered from
-    /// `first_request`.
+    /// Creates the download of a whole file. Its requests carry the node id `node`, and are
+    /// numbered from `first_request`.
     pub fn of_file(node: NodeId, first_request: u64, hash: Hash, length: u64) -> Self {
         Self::new(
             node,
@@ -122,8 +123,8 @@ impl Download {
         self.next == blocks(self.length)
     }
 
-    /// Sets the nodes to read from, in order of preference, with their names for error messages. Requests the outline
-    /// if it has not arrived.
+    /// Sets the nodes to read from, in order of preference, with their names for error messages.
+    /// Requests the outline if it has not arrived.
     pub fn set_holders(&mut self, holders: &[(PeerId, String)], now: Instant) {
         self.step(SupplyEvent::Holders(holders), None, now);
         if self.outline.is_none() {
@@ -162,8 +163,8 @@ impl Download {
         self.outline.is_some()
     }
 
-    /// Skips the next block if the caller already has it, that is, if `block` is its correct content. Returns whether
-    /// it was skipped.
+    /// Skips the next block if the caller already has it, that is, if `block` is its correct
+    /// content. Returns whether it was skipped.
     pub fn skip(&mut self, block: &[u8]) -> bool {
         let is_right = self
             .outline
@@ -173,7 +174,8 @@ impl Download {
         is_right
     }
 
-    /// Sends requests, and handles the messages that arrive until `deadline`. Returns false if no data arrived.
+    /// Sends requests, and handles the messages that arrive until `deadline`. Returns false if no
+    /// data arrived.
     pub fn turn(
         &mut self,
         endpoint: &mut Endpoint,
@@ -263,7 +265,8 @@ impl Download {
         self.step(SupplyEvent::Tick, None, now);
     }
 
-    /// Fails if no holder can send the next block. The download can continue after this, with other holders.
+    /// Fails if no holder can send the next block. The download can continue after this, with other
+    /// holders.
     pub fn check(&mut self) -> Result<(), FetchError> {
         self.failure.take().map_or(Ok(()), Err)
     }

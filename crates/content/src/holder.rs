@@ -1,7 +1,8 @@
-//! A blocking client for a holder, which is a node that stores files. It fetches, uploads and queries files.
+//! A blocking client for a holder, which is a node that stores files. It fetches, uploads and
+//! queries files.
 //!
-//! It runs `Download` and `Put` over a separate endpoint, so that bulk data never delays heartbeats. Use it only on
-//! threads that may block, never on one that owns a core.
+//! It runs `Download` and `Put` over a separate endpoint, so that bulk data never delays
+//! heartbeats. Use it only on threads that may block, never on one that owns a core.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -39,8 +40,8 @@ pub struct HolderAddress {
 }
 
 impl HolderAddress {
-    /// The address of a storage node's bulk socket. Falls back to its control socket if the bulk socket is reachable
-    /// only on another machine.
+    /// The address of a storage node's bulk socket. Falls back to its control socket if the bulk
+    /// socket is reachable only on another machine.
     pub fn of_node(node: &NodeRecord) -> Self {
         let key = (node.public_key != ClientKey::default()).then_some(node.public_key);
         let is_drained = node.state == NodeState::Draining;
@@ -121,8 +122,8 @@ impl Holder {
         })
     }
 
-    /// Reads a file or a piece and passes its bytes to `to` in order. The `download` closure creates the `Download`
-    /// from this node's id and a request number.
+    /// Reads a file or a piece and passes its bytes to `to` in order. The `download` closure
+    /// creates the `Download` from this node's id and a request number.
     pub fn fetch(
         &mut self,
         download: impl FnOnce(NodeId, u64) -> Download,
@@ -151,8 +152,8 @@ impl Holder {
         Ok(())
     }
 
-    /// Returns, for each of `files`, whether the holder has it. Takes at most 100,000 files per call. The query is
-    /// repeated until it is answered or refused.
+    /// Returns, for each of `files`, whether the holder has it. Takes at most 100,000 files per
+    /// call. The query is repeated until it is answered or refused.
     pub fn have(&mut self, files: &[FileId], timeout: Duration) -> Result<Vec<bool>, FetchError> {
         let address = FileAddress {
             file: files.first().copied().unwrap_or(FileId::NIL),
@@ -199,9 +200,9 @@ impl Holder {
         }
     }
 
-    /// Stores content of this class and returns it with its receipts for the masters.
-    /// Nothing is sent if the holder already has the content, and an interrupted upload is resumed. Fails after
-    /// `timeout` without progress.
+    /// Stores content of this class and returns it with its receipts for the masters. Nothing is
+    /// sent if the holder already has the content, and an interrupted upload is resumed. Fails
+    /// after `timeout` without progress.
     pub fn put(
         &mut self,
         source: &mut Source,
@@ -249,7 +250,8 @@ impl Holder {
             is_checked: false,
             is_copy,
         };
-        // A storage node may copy one file over several connections at once: each needs a distinct upload number.
+        // A storage node may copy one file over several connections at once: each needs a distinct
+        // upload number.
         let number = upload_number(hash) ^ if is_copy { self.salt } else { 0 };
         let mut put = Put::new(self.endpoint.node(), number, content);
 

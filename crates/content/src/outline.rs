@@ -1,8 +1,10 @@
-//! The outline of a file: one hash value per block, with which each block can be verified without the others.
+//! The outline of a file: one hash value per block, with which each block can be verified without
+//! the others.
 //!
-//! BLAKE3 hashes a file as a tree, and the outline is the level of that tree whose nodes cover one block each. The
-//! levels above are computed from it, up to the hash of the file, which verifies the outline itself. A file of at
-//! most one block has no outline: its block is verified by the file's hash.
+//! BLAKE3 hashes a file as a tree, and the outline is the level of that tree whose nodes cover one
+//! block each. The levels above are computed from it, up to the hash of the file, which verifies
+//! the outline itself. A file of at most one block has no outline: its block is verified by the
+//! file's hash.
 
 use std::io::{self, Read};
 
@@ -27,7 +29,8 @@ pub struct OutlineError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outline {
     length: u64,
-    /// The file's hash. For a file of one block it may be unknown; then the block is verified by the file's id.
+    /// The file's hash. For a file of one block it may be unknown; then the block is verified by
+    /// the file's id.
     whole: Expected,
     /// One for each block; none for a file of one block.
     values: Vec<[u8; VALUE_SIZE]>,
@@ -114,8 +117,8 @@ pub fn outline_size(length: u64) -> u64 {
 #[derive(Clone, Debug, Default)]
 pub struct OutlineHasher {
     values: Vec<[u8; VALUE_SIZE]>,
-    /// The last block, possibly complete. It stays open because only further bytes show whether it is the file's only
-    /// block.
+    /// The last block, possibly complete. It stays open because only further bytes show whether it
+    /// is the file's only block.
     block: blake3::Hasher,
 }
 
@@ -200,8 +203,8 @@ fn subtree(values: &[[u8; VALUE_SIZE]]) -> [u8; VALUE_SIZE] {
     merge_subtrees_non_root(&subtree(left), &subtree(right), Mode::Hash)
 }
 
-/// Size of the left subtree. In BLAKE3 this is the largest power of two that leaves at least one value for the right
-/// one.
+/// Size of the left subtree. In BLAKE3 this is the largest power of two that leaves at least one
+/// value for the right one.
 fn left_of(count: usize) -> usize {
     count.next_power_of_two() / 2
 }

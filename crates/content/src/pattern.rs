@@ -4,8 +4,8 @@ use std::path::Path;
 
 use globset::{GlobBuilder, GlobMatcher};
 
-/// As in a shell: `*`, `?`, and `[a-z]` match within a name, `**` matches any directories, `{a,b}` matches either
-/// text, and `\` escapes.
+/// As in a shell: `*`, `?`, and `[a-z]` match within a name, `**` matches any directories, `{a,b}`
+/// matches either text, and `\` escapes.
 #[derive(Clone, Debug)]
 pub struct PathPattern(GlobMatcher);
 
@@ -87,7 +87,8 @@ impl PathPattern {
     }
 }
 
-/// The positions of the first `{` of a valid pattern, of its commas, and of its `}`. Empty if it has no braces.
+/// The positions of the first `{` of a valid pattern, of its commas, and of its `}`. Empty if it
+/// has no braces.
 fn first_braces(text: &str) -> Vec<usize> {
     let mut marks = Vec::new();
     let mut depth = 0;

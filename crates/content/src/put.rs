@@ -1,8 +1,8 @@
 //! Uploads one file to one receiver, as a state machine without I/O.
 //!
-//! An upload begins, sends blocks while it has credit, and commits. After any loss it begins again under the same
-//! upload number: the grant reports how many bytes the receiver has. Committing a stored file again succeeds, so if a
-//! receipt is lost, only the commit has to be repeated.
+//! An upload begins, sends blocks while it has credit, and commits. After any loss it begins again
+//! under the same upload number: the grant reports how many bytes the receiver has. Committing a
+//! stored file again succeeds, so if a receipt is lost, only the commit has to be repeated.
 
 use wire::limit::BLOCK_SIZE;
 use wire::record::Receipt;
@@ -120,13 +120,14 @@ impl Put {
         self.held
     }
 
-    /// When the receiver last got more bytes or worked on the commit. Other responses do not count as progress: a
-    /// receiver sends them even if its disk hangs.
+    /// When the receiver last got more bytes or worked on the commit. Other responses do not count
+    /// as progress: a receiver sends them even if its disk hangs.
     pub fn progressed_at(&self) -> Option<Instant> {
         self.progressed_at
     }
 
-    /// When to call `actions` again, if no message arrives first; `None` = now, or never once the file is stored.
+    /// When to call `actions` again, if no message arrives first; `None` = now, or never once the
+    /// file is stored.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.deadline
     }
@@ -137,8 +138,8 @@ impl Put {
             self.deadline = self
                 .deadline
                 .map(|deadline| deadline.max(now + ANSWER_TIMEOUT));
-            // Blocks that are sent again do not count as progress: the receiver may have lost them because its disk
-            // hangs.
+            // Blocks that are sent again do not count as progress: the receiver may have lost them
+            // because its disk hangs.
             if !self.is_repeating {
                 self.progressed_at = Some(now);
             }
@@ -198,7 +199,8 @@ impl Put {
             ToClient::PutAck(ack, _)
                 if ack.upload == self.upload && self.state == PutState::Sending =>
             {
-                // An ack that reports no progress is ignored: if blocks were lost, the timeout starts the upload again.
+                // An ack that reports no progress is ignored: if blocks were lost, the timeout
+                // starts the upload again.
                 let more_credit = ack.contiguous == self.held
                     && u64::from(ack.credit.min(CREDIT_MAX)) != self.credit;
                 if ack.contiguous > self.held || more_credit {
@@ -297,7 +299,8 @@ impl Put {
                 self.deadline = Some(now + pause);
                 Ok(())
             }
-            // The receiver restarted or dropped the upload. It sends this error for each block in flight.
+            // The receiver restarted or dropped the upload. It sends this error for each block in
+            // flight.
             ErrorCode::UploadUnknown => {
                 if self.state != PutState::Beginning {
                     self.go_to(PutState::Beginning);
@@ -310,8 +313,9 @@ impl Put {
             {
                 Ok(())
             }
-            // A receiver that restarted may have only part of the upload when the commit arrives, and drops it. So
-            // start over once. A second mismatch means that the content is changing while it is read.
+            // A receiver that restarted may have only part of the upload when the commit arrives,
+            // and drops it. So start over once. A second mismatch means that the content is
+            // changing while it is read.
             ErrorCode::HashMismatch if regarding == Kind::PutCommit as u8 && !self.is_restarted => {
                 self.is_restarted = true;
                 self.go_to(PutState::Beginning);
@@ -380,8 +384,8 @@ impl Put {
     }
 }
 
-/// The upload number for a file. It is derived from the hash, so that another attempt resumes the upload instead of
-/// leaving it behind with its reserved disk space.
+/// The upload number for a file. It is derived from the hash, so that another attempt resumes the
+/// upload instead of leaving it behind with its reserved disk space.
 pub fn upload_number(hash: Hash) -> u64 {
     u64::from_le_bytes(*hash.0.first_chunk().expect("a hash has 32 bytes"))
 }

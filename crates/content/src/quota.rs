@@ -1,6 +1,8 @@
-//! Selects the files to evict from a cache that has grown too large: the least recently used ones that are not pinned.
+//! Selects the files to evict from a cache that has grown too large: the least recently used ones
+//! that are not pinned.
 //!
-//! Above its upper limit a cache is reduced to its lower limit, so that not every new file causes an eviction.
+//! Above its upper limit a cache is reduced to its lower limit, so that not every new file causes
+//! an eviction.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +55,8 @@ impl Quota {
             .map(|(file, _)| *file)
     }
 
-    /// Whether the cache is above its upper limit. After `evict` this means that pins prevent a reduction.
+    /// Whether the cache is above its upper limit. After `evict` this means that pins prevent a
+    /// reduction.
     pub fn is_full(&self) -> bool {
         self.high < self.used
     }
@@ -71,7 +74,8 @@ impl Quota {
         }
     }
 
-    /// Prevents eviction of a file until `unpin` was called as often as `pin`. The file need not be in the cache yet.
+    /// Prevents eviction of a file until `unpin` was called as often as `pin`. The file need not be
+    /// in the cache yet.
     pub fn pin(&mut self, file: FileId) {
         self.uses += 1;
         let entry = self.files.entry(file).or_default();
@@ -108,7 +112,8 @@ impl Quota {
         }
     }
 
-    /// Returns the files to delete if the cache is above its upper limit, and removes them from the quota.
+    /// Returns the files to delete if the cache is above its upper limit, and removes them from the
+    /// quota.
     pub fn evict(&mut self) -> Vec<FileId> {
         if self.is_full() {
             self.reduce_to(self.low)
@@ -117,7 +122,8 @@ impl Quota {
         }
     }
 
-    /// Returns files to delete to free `bytes` on disk, as far as pins allow, and removes them from the quota.
+    /// Returns files to delete to free `bytes` on disk, as far as pins allow, and removes them from
+    /// the quota.
     pub fn make_room(&mut self, bytes: u64) -> Vec<FileId> {
         self.reduce_to(self.used.saturating_sub(bytes))
     }

@@ -1,8 +1,8 @@
 //! Receipts, seals of assignments, tokens for plain bulk sockets, and the key for all of them.
 //!
-//! With a receipt a storage node confirms that a file is durable. It is a MAC, not a signature, so anyone who can
-//! verify a receipt can also create one. Therefore only storage nodes and masters have the key; workers and clients
-//! pass receipts on.
+//! With a receipt a storage node confirms that a file is durable. It is a MAC, not a signature, so
+//! anyone who can verify a receipt can also create one. Therefore only storage nodes and masters
+//! have the key; workers and clients pass receipts on.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -37,8 +37,8 @@ pub fn load_receipt_key(path: &Path) -> io::Result<[u8; 32]> {
     key.ok_or_else(|| io::Error::other("a receipt key is 64 hexadecimal digits"))
 }
 
-/// The receipt of `storage` for a durable copy of a file: a MAC over node uuid, file uuid, hash and length (u64,
-/// little-endian) with the cluster's receipt key.
+/// The receipt of `storage` for a durable copy of a file: a MAC over node uuid, file uuid, hash and
+/// length (u64, little-endian) with the cluster's receipt key.
 pub fn receipt(key: &[u8; 32], storage: NodeId, file: FileId, hash: Hash, length: u64) -> [u8; 32] {
     let mut mac = blake3::Hasher::new_keyed(key);
     mac.update(&storage.0)
@@ -72,7 +72,8 @@ pub fn seal_key(key: &[u8; 32]) -> Hash {
     )
 }
 
-/// Derives the secret key of the gateways' ledger account, so that masters can give it to a gateway that joins.
+/// Derives the secret key of the gateways' ledger account, so that masters can give it to a gateway
+/// that joins.
 pub fn gateway_key(key: &[u8; 32]) -> Hash {
     Hash(
         *blake3::Hasher::new_keyed(key)
@@ -120,12 +121,13 @@ pub fn seal(key: Hash, sealed: &SealedRange) -> Seal {
     }
 }
 
-/// The token that admits a node to the plain bulk sockets of storage nodes: a MAC over its uuid and eight zeros
-/// with the cluster's receipt key. It is sent unencrypted and stays valid as long as the key, so plain sockets are
-/// only safe on networks without eavesdroppers.
+/// The token that admits a node to the plain bulk sockets of storage nodes: a MAC over its uuid and
+/// eight zeros with the cluster's receipt key. It is sent unencrypted and stays valid as long as
+/// the key, so plain sockets are only safe on networks without eavesdroppers.
 fn bulk_token(key: &[u8; 32], node: NodeId) -> [u8; 16] {
     let mut mac = blake3::Hasher::new_keyed(key);
-    // Shorter than the input of any receipt, so that a token is never a valid receipt or vice versa.
+    // Shorter than the input of any receipt, so that a token is never a valid receipt or vice
+    // versa.
     mac.update(&node.0).update(&[0; 8]);
     *mac.finalize()
         .as_bytes()

@@ -1,8 +1,8 @@
 //! Responses to `file_request`.
 //!
-//! The request has two forms. The bare form, the only one in the original protocol, gets the whole file in one
-//! `file_response`. The file's size is limited, because all of it stays in memory until it is sent. The ranged form
-//! gets a range of at most 1 MiB of the file or of its outline.
+//! The request has two forms. The bare form, the only one in the original protocol, gets the whole
+//! file in one `file_response`. The file's size is limited, because all of it stays in memory until
+//! it is sent. The ranged form gets a range of at most 1 MiB of the file or of its outline.
 
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -100,8 +100,8 @@ impl Ask {
         }
     }
 
-    /// Builds the `file_response` header. The bare form gets the 49 bytes of the original protocol; other requests get
-    /// all fields.
+    /// Builds the `file_response` header. The bare form gets the 49 bytes of the original protocol;
+    /// other requests get all fields.
     pub fn response(&self, sender: NodeId, file_length: u64) -> Vec<u8> {
         let fixed = FileResponse {
             file_uuid: self.file,
@@ -134,7 +134,8 @@ impl Ask {
         )
     }
 
-    /// Returns an error if the file has to be verified, or its outline computed, before the request can be answered.
+    /// Returns an error if the file has to be verified, or its outline computed, before the request
+    /// can be answered.
     pub fn at_hand(&self, store: &Store) -> Result<(), StoreError> {
         store.sealed(self.file)?;
         match self.range {
@@ -146,8 +147,8 @@ impl Ask {
         }
     }
 
-    /// Reads the requested data. The pages are loaded here, on the caller's thread: a page fault on the I/O thread
-    /// of the sockets would delay all peers.
+    /// Reads the requested data. The pages are loaded here, on the caller's thread: a page fault on
+    /// the I/O thread of the sockets would delay all peers.
     pub fn read(&self, store: &Store) -> Result<Served, ServeRefusal> {
         let file_length = match store.length(self.file) {
             Err(StoreError::FileUnknown(_)) if self.allows_damage => {
@@ -276,7 +277,8 @@ impl Ask {
     }
 }
 
-/// Splits the `length` bytes at `offset` into frames of at most one block. An empty range gives one empty frame.
+/// Splits the `length` bytes at `offset` into frames of at most one block. An empty range gives one
+/// empty frame.
 fn frames(map: Arc<Mmap>, offset: u64, length: u64) -> Vec<Frame> {
     let start = offset as usize;
     let end = (offset + length) as usize;

@@ -11,14 +11,15 @@
 //! trash/                           deleted and damaged files, until the trash is emptied
 //! ```
 //!
-//! A file is written to `staging/`, verified, synced, and renamed to its final name; then the directory is synced,
-//! and only then is the upload acknowledged. So after a crash a file is absent or complete. Syncing several files
-//! at once takes about as long as syncing one, so uploads that end at the same time are synced together.
+//! A file is written to `staging/`, verified, synced, and renamed to its final name; then the
+//! directory is synced, and only then is the upload acknowledged. So after a crash a file is absent
+//! or complete. Syncing several files at once takes about as long as syncing one, so uploads that
+//! end at the same time are synced together.
 //!
-//! The full hash is stored in a user attribute. Hash and outline can be computed again at any time, so neither has to
-//! be durable. All sealed files have the same modification time, in 1980: a write changes it, and the file is then
-//! verified again before it is used. Damage below the filesystem, such as bit rot, leaves the time unchanged; it is
-//! found by readers and by `check`.
+//! The full hash is stored in a user attribute. Hash and outline can be computed again at any time,
+//! so neither has to be durable. All sealed files have the same modification time, in 1980: a write
+//! changes it, and the file is then verified again before it is used. Damage below the filesystem,
+//! such as bit rot, leaves the time unchanged; it is found by readers and by `check`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -91,9 +92,11 @@ pub struct Store {
     cache_shared: Arc<CacheShared>,
     /// The most recently used one is last.
     maps: Mutex<VecDeque<(FileId, Arc<Mmap>)>>,
-    /// Held while a file is looked up and then renamed or deleted, so that commits of the same file take turns.
+    /// Held while a file is looked up and then renamed or deleted, so that commits of the same file
+    /// take turns.
     publishing: Mutex<()>,
-    /// Locked while the store is open. `syncfs` on it reports writes that were lost since it was opened.
+    /// Locked while the store is open. `syncfs` on it reports writes that were lost since it was
+    /// opened.
     lock: File,
 }
 
@@ -153,8 +156,8 @@ impl Store {
         }
     }
 
-    /// Like `stat`, but never reads the whole file. Fails with `Unchecked` if the file may have been modified or
-    /// its hash has to be computed: then `check` it first.
+    /// Like `stat`, but never reads the whole file. Fails with `Unchecked` if the file may have
+    /// been modified or its hash has to be computed: then `check` it first.
     pub fn sealed(&self, file: FileId) -> Result<Stat, StoreError> {
         let length = self.length(file)?;
         let kept = if self.looks_sealed(file) {
@@ -202,8 +205,8 @@ impl Store {
         outline.ok_or(StoreError::OutlineUnknown(file))
     }
 
-    /// Verifies a file by reading all of it, and restores its metadata and outline. A damaged file is set aside:
-    /// see `damaged`.
+    /// Verifies a file by reading all of it, and restores its metadata and outline. A damaged file
+    /// is set aside: see `damaged`.
     pub fn check(&self, file: FileId) -> Result<Stat, StoreError> {
         self.read_whole(file).map(|(stat, _)| stat)
     }
@@ -233,8 +236,9 @@ impl Store {
         Ok(self.layout.of(file).1)
     }
 
-    /// Begins an upload with a number chosen by the caller, and reserves disk space if `length` is known. Returns
-    /// the number of bytes received so far, which is not zero if the upload is resumed.
+    /// Begins an upload with a number chosen by the caller, and reserves disk space if `length` is
+    /// known. Returns the number of bytes received so far, which is not zero if the upload is
+    /// resumed.
     pub fn begin(&self, upload: u64, length: Option<u64>) -> Result<u64, StoreError> {
         self.check_disk()?;
         if let Some(known) = lock(&self.uploads).get(&upload) {
@@ -262,9 +266,10 @@ impl Store {
         Ok(0)
     }
 
-    /// Writes `bytes` at `offset` and returns the number of bytes received so far, which is the offset to send
-    /// next. Bytes that were received before are skipped, and after a gap nothing is written. Pieces of at least
-    /// 256 KiB avoid fragmentation. The upload is aborted if the disk is full or the announced length is exceeded.
+    /// Writes `bytes` at `offset` and returns the number of bytes received so far, which is the
+    /// offset to send next. Bytes that were received before are skipped, and after a gap nothing is
+    /// written. Pieces of at least 256 KiB avoid fragmentation. The upload is aborted if the disk
+    /// is full or the announced length is exceeded.
     pub fn write(&self, upload: u64, offset: u64, bytes: &[u8]) -> Result<u64, StoreError> {
         self.check_disk()?;
         let shared = lock(&self.uploads)
@@ -318,8 +323,8 @@ impl Store {
         }
 
         let open = File::open(path)?;
-        // SAFETY: sealed files are read-only and only this store writes its directory; it never changes or
-        // truncates one.
+        // SAFETY: sealed files are read-only and only this store writes its directory; it never
+        // changes or truncates one.
         let map = Arc::new(unsafe { Mmap::map(&open) }?);
         if maps.len() == MAPS_MAX {
             maps.pop_front();
@@ -347,8 +352,8 @@ impl Store {
         Ok(())
     }
 
-    /// Whether the store belongs to this group of masters. A new store is bound to the first group passed to this
-    /// method.
+    /// Whether the store belongs to this group of masters. A new store is bound to the first group
+    /// passed to this method.
     pub fn is_of(&self, group: u64) -> Result<bool, StoreError> {
         match self
             .layout

@@ -1,13 +1,14 @@
-//! Fetches files block by block from several holders, as a state machine without I/O. All downloads use it: workers
-//! fetch into a cache on disk, clients and masters into memory (`Download`).
+//! Fetches files block by block from several holders, as a state machine without I/O. All downloads
+//! use it: workers fetch into a cache on disk, clients and masters into memory (`Download`).
 //!
-//! A *holder* is a node that stores files. The *driver* is the code that runs the state machine and performs its I/O.
-//! The driver requests data with a *ticket*, which is later answered or failed.
+//! A *holder* is a node that stores files. The *driver* is the code that runs the state machine and
+//! performs its I/O. The driver requests data with a *ticket*, which is later answered or failed.
 //!
-//! Blocks that a ticket waits for come first, then those that a sequential reader will need next, then files that are
-//! fetched whole. Requests for the same block are merged. A holder that does not answer is skipped, and wrong data is
-//! requested from another holder; a ticket fails at once if every holder sent wrong data or refused the request,
-//! otherwise at its deadline. Payloads do not pass through here: the driver verifies and writes them.
+//! Blocks that a ticket waits for come first, then those that a sequential reader will need next,
+//! then files that are fetched whole. Requests for the same block are merged. A holder that does
+//! not answer is skipped, and wrong data is requested from another holder; a ticket fails at once
+//! if every holder sent wrong data or refused the request, otherwise at its deadline. Payloads do
+//! not pass through here: the driver verifies and writes them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -121,26 +122,30 @@ pub struct Supply {
     actions: Vec<SupplyAction>,
 }
 
-/// The window grows with each response that is faster than `FAST_RESPONSE` and is halved by one slower than
-/// `SLOW_RESPONSE`, so that an urgent read never waits behind seconds of other data.
+/// The window grows with each response that is faster than `FAST_RESPONSE` and is halved by one
+/// slower than `SLOW_RESPONSE`, so that an urgent read never waits behind seconds of other data.
 const FAST_RESPONSE: Duration = Duration::from_millis(300);
 const SLOW_RESPONSE: Duration = Duration::from_secs(1);
 const WINDOW_MIN: usize = 2;
 const WINDOW_FIRST: usize = 4;
-/// Extra blocks that waiting reads may have in flight beyond the window, so that prefetching never delays them.
+/// Extra blocks that waiting reads may have in flight beyond the window, so that prefetching never
+/// delays them.
 const DEMAND_EXTRA: usize = 4;
 /// Maximum tickets at a time; further ones fail at once.
 const TICKETS_MAX: usize = 1024;
 /// How long a holder may be silent before another one is asked.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause before a busy holder is asked again, or before it is asked again for a file that it does not have ready.
+/// Pause before a busy holder is asked again, or before it is asked again for a file that it does
+/// not have ready.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
-/// After a holder refused a request or sent wrong data, it is not asked for the same data for this long.
+/// After a holder refused a request or sent wrong data, it is not asked for the same data for this
+/// long.
 const EXCLUSION_TIME: Duration = Duration::from_secs(3);
 /// How long a holder is a last resort after it sent wrong data for several files.
 const REST_TIME: Duration = Duration::from_secs(15);
-/// After a read missed its deadline, further reads of the file fail at once for this long, or until a block arrives.
-/// The kernel repeats failed reads, and each repetition would wait for its deadline again.
+/// After a read missed its deadline, further reads of the file fail at once for this long, or until
+/// a block arrives. The kernel repeats failed reads, and each repetition would wait for its
+/// deadline again.
 const MUTE_TIME: Duration = Duration::from_secs(5);
 
 impl Supply {
@@ -299,8 +304,9 @@ impl Supply {
         }
     }
 
-    /// Returns the time at which a request counts as lost: when its holder has been silent for `ANSWER_TIMEOUT`, or
-    /// some time after the holder answered a later request. That delay allows for reordered answers on a slow link.
+    /// Returns the time at which a request counts as lost: when its holder has been silent for
+    /// `ANSWER_TIMEOUT`, or some time after the holder answered a later request. That delay allows
+    /// for reordered answers on a slow link.
     fn timeout_of(&self, request: &SentRequest) -> Instant {
         let holder = self.holders.get(request.to);
         let silent = request.at.max(holder.silent_since) + ANSWER_TIMEOUT;

@@ -1,7 +1,7 @@
 //! Writes a tree to disk as a plain directory, for cases in which it is not mounted.
 //!
-//! Directories and links are created first, then the files, pack by pack so that each pack is read once. The
-//! directories' times are set last, because creating files changes them.
+//! Directories and links are created first, then the files, pack by pack so that each pack is read
+//! once. The directories' times are set last, because creating files changes them.
 
 use std::fs::{File, FileTimes, Permissions};
 use std::io::{self, Write};
@@ -21,8 +21,8 @@ pub trait WriteTree {
     /// Returns the verified content of a pack.
     fn read_pack(&mut self, pack: &TreeFile) -> Result<Vec<u8>, Self::Error>;
 
-    /// Writes an entry to `to`, with its mode and times. Used if the entry's content is all of `file`, or if `file`
-    /// is too large to be read as a pack. `path` is for error messages.
+    /// Writes an entry to `to`, with its mode and times. Used if the entry's content is all of
+    /// `file`, or if `file` is too large to be read as a pack. `path` is for error messages.
     fn write_large(
         &mut self,
         file: &TreeFile,
@@ -67,7 +67,8 @@ struct Destination<'a, B> {
 }
 
 impl<B: AsRef<[u8]>> Destination<'_, B> {
-    /// Creates directories, links and empty files. Returns the other files, each as the position of its stored file and that of its entry.
+    /// Creates directories, links and empty files. Returns the other files, each as the position of
+    /// its stored file and that of its entry.
     fn create_entries<W: WriteTree>(&self, to: &mut W) -> Result<Vec<(u32, usize)>, W::Error> {
         let mut files = Vec::new();
         for (at, entry) in self.tree.entries().iter().enumerate().skip(1) {
@@ -188,8 +189,8 @@ fn parents<B: AsRef<[u8]>>(tree: &Tree<B>) -> Vec<u32> {
     parents
 }
 
-/// Builds the path of an entry below `root`. `parents` holds the position of each entry's parent directory, and `name`
-/// returns an entry's name.
+/// Builds the path of an entry below `root`. `parents` holds the position of each entry's parent
+/// directory, and `name` returns an entry's name.
 pub fn entry_path<'a>(
     root: &Path,
     parents: &[u32],

@@ -1,4 +1,5 @@
-//! Tests of downloads into memory, from nodes that send correct data, send wrong data, or lack the file.
+//! Tests of downloads into memory, from nodes that send correct data, send wrong data, or lack the
+//! file.
 
 use content::{Download, FetchError, OutlineHasher, hash_bytes};
 use node::Frame;

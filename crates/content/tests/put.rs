@@ -202,7 +202,8 @@ fn an_upload_starts_over_once_if_the_receiver_restarted_before_the_commit() {
     );
     ack(&mut put, 2 * BLOCK, 2, now);
     assert_eq!(sent(&mut put, now), ["commit"]);
-    // This time the whole file was sent, so a hash mismatch means that the sender's content is wrong.
+    // This time the whole file was sent, so a hash mismatch means that the sender's content is
+    // wrong.
     let refused = PutError::Refused {
         code: ErrorCode::HashMismatch,
         detail: "no".into(),

@@ -1,5 +1,5 @@
-//! Tests of `Supply`, which fetches files into a cache: which blocks it requests from which holder (a node that has the
-//! file), and when tickets (requests for data) are answered or fail.
+//! Tests of `Supply`, which fetches files into a cache: which blocks it requests from which holder
+//! (a node that has the file), and when tickets (requests for data) are answered or fail.
 
 mod harness;
 mod random;
@@ -207,7 +207,8 @@ fn a_request_times_out_after_a_later_one_was_answered() {
         [] as [&str; 0]
     );
     supply.sends(A, 2);
-    // Block 0 times out: the last answer took 2.9 s, and block 1, which was requested later, arrived 2.9 s ago.
+    // Block 0 times out: the last answer took 2.9 s, and block 1, which was requested later,
+    // arrived 2.9 s ago.
     assert_eq!(supply.advance(S(1)), ["A: block 0"]);
 }
 

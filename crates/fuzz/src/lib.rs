@@ -1,7 +1,8 @@
-//! Shared parts of the fuzz targets: valid messages of every kind, ways to damage them, and a limit on allocations.
+//! Shared parts of the fuzz targets: valid messages of every kind, ways to damage them, and a limit
+//! on allocations.
 //!
-//! Random bytes do not get past the header of a message. So each target starts with valid messages, and the fuzzer's
-//! bytes select a message and the damage to it.
+//! Random bytes do not get past the header of a message. So each target starts with valid messages,
+//! and the fuzzer's bytes select a message and the damage to it.
 
 pub mod memory;
 #[path = "../../../master/tests/scenario/messages.rs"]

@@ -1,4 +1,5 @@
-//! Records the largest allocation of a thread, to find decoders that trust a length or count from a peer.
+//! Records the largest allocation of a thread, to find decoders that trust a length or count from a
+//! peer.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -14,7 +15,8 @@ fn note(size: usize) {
     LARGEST.with(|largest| largest.set(largest.get().max(size)));
 }
 
-// SAFETY: every call goes to the system's allocator unchanged; recording the size does not allocate.
+// SAFETY: every call goes to the system's allocator unchanged; recording the size does not
+// allocate.
 unsafe impl GlobalAlloc for RecordingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         note(layout.size());

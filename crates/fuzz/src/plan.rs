@@ -41,8 +41,9 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Begins with these messages, which bring a core into a busy state, unless the plan chooses a new core. Until the
-    /// next call of `is_over` after the last one, `byte` is 15 and `pick` takes the last item.
+    /// Begins with these messages, which bring a core into a busy state, unless the plan chooses a
+    /// new core. Until the next call of `is_over` after the last one, `byte` is 15 and `pick` takes
+    /// the last item.
     pub fn open_with(&mut self, opening: &'static [Vec<u8>]) {
         if !self.one_in(4) {
             self.opening = opening;
@@ -194,7 +195,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Overwrites a field in the fixed part of a message, or the header field that holds the length of that part.
+    /// Overwrites a field in the fixed part of a message, or the header field that holds the length
+    /// of that part.
     fn damage_field(&mut self, bytes: &mut [u8]) {
         let Some(row) = KINDS
             .iter()

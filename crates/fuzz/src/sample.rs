@@ -1,6 +1,7 @@
 //! Valid messages of every kind, from which the targets start.
 //!
-//! They share a small set of nodes, jobs and numbers, so that one message often refers to the subject of another.
+//! They share a small set of nodes, jobs and numbers, so that one message often refers to the
+//! subject of another.
 
 mod dispatch;
 mod master;

@@ -1,10 +1,13 @@
 //! Access control: every request needs a token, and requests from pages of other sites are refused.
 //!
-//! A browser sends a host's cookies with any request to it, whichever page caused the request. Therefore:
-//! - the `Host` header has to be a name of this gateway: another site could point its own name here (DNS rebinding);
-//! - the `Origin` header has to be the gateway's own or that of its proxy, and a cookie only allows reading;
-//! - browsers send a cookie to every port of a host, so the token in it is encrypted: only this cluster's gateways can read
-//!   it.
+//! A browser sends a host's cookies with any request to it, whichever page caused the request.
+//! Therefore:
+//! - the `Host` header has to be a name of this gateway: another site could point its own name here
+//!   (DNS rebinding);
+//! - the `Origin` header has to be the gateway's own or that of its proxy, and a cookie only allows
+//!   reading;
+//! - browsers send a cookie to every port of a host, so the token in it is encrypted: only this
+//!   cluster's gateways can read it.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -31,8 +34,8 @@ const CACHED_TOKENS_MAX: usize = 1024;
 const OPERATOR: &str = "operator";
 /// Size of an encrypted token, in bytes.
 const SEALED_SIZE: usize = size_of::<Secret>() + crypto_box::SEALBYTES;
-/// Name of the cookie that authorizes the page's downloads and event stream. Scripts cannot add a token to these
-/// requests.
+/// Name of the cookie that authorizes the page's downloads and event stream. Scripts cannot add a
+/// token to these requests.
 const COOKIE_NAME: &str = "zg_session";
 
 pub struct AccessControl {
@@ -109,7 +112,8 @@ impl AccessControl {
         Ok(())
     }
 
-    /// Returns the owner of the request's token if the token allows `scope`. Only a read may use the cookie instead.
+    /// Returns the owner of the request's token if the token allows `scope`. Only a read may use
+    /// the cookie instead.
     pub async fn check_token(
         &self,
         pool: &Pool,
@@ -150,7 +154,8 @@ impl AccessControl {
         Ok(caller)
     }
 
-    /// Returns a `Set-Cookie` value that stores the request's token, or removes the cookie if there is no token.
+    /// Returns a `Set-Cookie` value that stores the request's token, or removes the cookie if there
+    /// is no token.
     pub fn new_cookie(&self, headers: &HeaderMap) -> String {
         let sealed = bearer(headers)
             .and_then(key::parse)
@@ -167,7 +172,8 @@ impl AccessControl {
             ""
         };
 
-        // Without a path, the cookie applies to the directory of the request, which includes the prefix of a proxy.
+        // Without a path, the cookie applies to the directory of the request, which includes the
+        // prefix of a proxy.
         format!("{COOKIE_NAME}={value}; HttpOnly; SameSite=Strict{secure}{end}")
     }
 
@@ -179,7 +185,8 @@ impl AccessControl {
             .ok()?))
     }
 
-    /// Decrypts the token in a cookie. Returns `None` unless a gateway of this cluster created the cookie.
+    /// Decrypts the token in a cookie. Returns `None` unless a gateway of this cluster created the
+    /// cookie.
     fn open(&self, cookie: &str) -> Option<AccessToken> {
         let sealed: [u8; SEALED_SIZE] = from_hex(cookie)?;
         Some(AccessToken(

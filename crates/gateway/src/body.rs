@@ -14,8 +14,8 @@ use crate::problem::Problem;
 const SIZE_MAX: usize = 1 << 20;
 /// The next piece of a body has to arrive within this time.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A body that is not a file has to arrive within this time. Otherwise a client could hold a connection open by sending
-/// a byte now and then.
+/// A body that is not a file has to arrive within this time. Otherwise a client could hold a
+/// connection open by sending a byte now and then.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn too_slow() -> Problem {
@@ -54,7 +54,8 @@ pub async fn read(body: Body) -> Result<Vec<u8>, Problem> {
     Ok(bytes)
 }
 
-/// Parses a JSON object. Repeated names are refused: programs disagree on which of the values counts.
+/// Parses a JSON object. Repeated names are refused: programs disagree on which of the values
+/// counts.
 pub fn object(bytes: &[u8]) -> Result<Map<String, Value>, Problem> {
     let malformed = |why: &str| Problem::new(ErrorCode::JsonMalformed, why);
     let text = str::from_utf8(bytes).map_err(|_| malformed("body is not JSON"))?;
@@ -67,7 +68,8 @@ pub fn object(bytes: &[u8]) -> Result<Map<String, Value>, Problem> {
     }
 }
 
-/// Replaces a number such as 5.0 by 5: JSON does not distinguish them, and some programs write integers this way.
+/// Replaces a number such as 5.0 by 5: JSON does not distinguish them, and some programs write
+/// integers this way.
 pub fn make_whole(value: &mut Value) {
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
     let whole = value

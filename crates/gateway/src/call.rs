@@ -70,8 +70,8 @@ pub struct Route {
     /// The scope that the caller's token needs.
     pub scope: Scope,
     pub about: &'static str,
-    /// A parameter is in the path if the path names it, is a header if it is capitalized, and is in the query
-    /// otherwise.
+    /// A parameter is in the path if the path names it, is a header if it is capitalized, and is in
+    /// the query otherwise.
     pub parameters: &'static [ApiField],
     pub body: BodyKind,
     /// The usual response. `others` lists any alternatives.
@@ -237,7 +237,8 @@ impl Call {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
 
-    /// The header `Idempotency-Key`, unless it is empty. Bytes that are not UTF-8 are read as Latin-1.
+    /// The header `Idempotency-Key`, unless it is empty. Bytes that are not UTF-8 are read as
+    /// Latin-1.
     pub fn idempotency_key(&self) -> Option<String> {
         let bytes = self
             .headers
@@ -297,7 +298,8 @@ impl Call {
         }
     }
 
-    /// The field `researcher`: the account that pays. Only an operator may name an account other than the caller's.
+    /// The field `researcher`: the account that pays. Only an operator may name an account other
+    /// than the caller's.
     pub fn researcher(&self) -> Result<Option<String>, Problem> {
         let researcher = self.fields.text("researcher")?;
         let is_other = |name: &String| {

@@ -41,8 +41,8 @@ pub struct Config {
     /// Maximum size of a file, in bytes.
     #[serde(default = "default_upload_size_max")]
     pub upload_size_max: u64,
-    /// Directory for unfinished uploads, owned by the gateway's user with mode 700. Default: one below `$TMPDIR` or
-    /// `/var/tmp`.
+    /// Directory for unfinished uploads, owned by the gateway's user with mode 700. Default: one
+    /// below `$TMPDIR` or `/var/tmp`.
     upload_dir: Option<PathBuf>,
 }
 
@@ -78,7 +78,8 @@ impl Config {
         Ok(config)
     }
 
-    /// The address at which programs reach a gateway that listens on `bound`. `None` if the settings do not tell.
+    /// The address at which programs reach a gateway that listens on `bound`. `None` if the
+    /// settings do not tell.
     pub fn url(&self, bound: SocketAddr) -> Option<String> {
         if let Some(proxy) = &self.proxy {
             return Some(format!("{}{}", proxy.origin, proxy.prefix));
@@ -94,8 +95,8 @@ impl Config {
         }
     }
 
-    /// The directory for unfinished uploads. Each cluster has its own default, because the same account and idempotency
-    /// key may refer to different files in different clusters.
+    /// The directory for unfinished uploads. Each cluster has its own default, because the same
+    /// account and idempotency key may refer to different files in different clusters.
     pub fn upload_dir(&self) -> PathBuf {
         self.upload_dir.clone().unwrap_or_else(|| {
             let cluster = self
@@ -109,7 +110,8 @@ impl Config {
         })
     }
 
-    /// Requires TLS, here or at a proxy, unless only this machine can connect: each request contains an access token.
+    /// Requires TLS, here or at a proxy, unless only this machine can connect: each request
+    /// contains an access token.
     fn check(&self) -> Result<(), Error> {
         let has_tls = self.certificate.is_some() && self.key.is_some();
         if self.certificate.is_some() != self.key.is_some() {

@@ -1,5 +1,5 @@
-//! The event stream for open web pages. All pages with the same token share one feed, which runs only while it has
-//! listeners.
+//! The event stream for open web pages. All pages with the same token share one feed, which runs
+//! only while it has listeners.
 //!
 //! Each event has JSON data:
 //! - `status`, once a second: `status` and `nodes`
@@ -27,7 +27,8 @@ use wire::record::JobRecord;
 
 use crate::reply;
 
-/// Maximum number of events queued for a slow listener. On overflow, it gets a `jobs` event in place of the lost ones.
+/// Maximum number of events queued for a slow listener. On overflow, it gets a `jobs` event in
+/// place of the lost ones.
 const QUEUE_MAX: usize = 1024;
 /// Pause between two checks for changes.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -105,8 +106,8 @@ impl Feed {
 
     fn subscribe(&self, last_seq: Option<u64>) -> Listener {
         let mut state = self.state();
-        // Resume after the first listener's last event. The listener reads past events by itself, so starting at the
-        // newest event could skip those that occur just after that read.
+        // Resume after the first listener's last event. The listener reads past events by itself,
+        // so starting at the newest event could skip those that occur just after that read.
         state.last_seq = state.last_seq.or(last_seq);
         Listener(self.messages.subscribe())
     }
@@ -150,7 +151,8 @@ impl Feed {
     fn watch(&self, mut connection: Connection) -> Result<(), ClientError> {
         if let Some(last) = last_event(&mut connection)? {
             let mut state = self.state();
-            // A page's last event number may be too high, if it came from an earlier cluster at the same address.
+            // A page's last event number may be too high, if it came from an earlier cluster at the
+            // same address.
             state.last_seq = Some(state.last_seq.unwrap_or(last).min(last));
         }
 

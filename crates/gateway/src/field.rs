@@ -1,4 +1,5 @@
-//! The types of parameters, bodies and responses, for the OpenAPI document, and typed access to the fields of a request.
+//! The types of parameters, bodies and responses, for the OpenAPI document, and typed access to the
+//! fields of a request.
 
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value};
@@ -71,7 +72,8 @@ pub const fn required(name: &'static str, kind: FieldType, about: &'static str) 
     }
 }
 
-/// Defines object types. Each field is `"name": type, "description";` with a `?` after the name if it may be missing.
+/// Defines object types. Each field is `"name": type, "description";` with a `?` after the name if
+/// it may be missing.
 macro_rules! objects {
     ($($visibility:vis $constant:ident $name:literal { $($field:literal $(? $($unused:literal)?)?: $kind:expr, $about:literal;)* })*) => {
         $($visibility const $constant: $crate::field::FieldType = $crate::field::FieldType::Object(&$crate::field::ObjectType {

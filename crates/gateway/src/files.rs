@@ -50,7 +50,8 @@ pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
     reply::json(shape::file(&record(connection, file)?))
 }
 
-/// The content types of downloads. Only pictures get a specific type, because the web page displays them.
+/// The content types of downloads. Only pictures get a specific type, because the web page displays
+/// them.
 pub const CONTENT_TYPES: &[&str] = &[
     "application/octet-stream",
     "image/png",
@@ -152,8 +153,8 @@ pub fn get(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult {
 
 /// Parses a `Range` header into the first byte and the number of bytes.
 ///
-/// Returns `None` if the header should be ignored because it is not a single byte range, and `Some(None)` if the range
-/// is empty.
+/// Returns `None` if the header should be ignored because it is not a single byte range, and
+/// `Some(None)` if the range is empty.
 fn parse_range(range: &str, length: u64) -> Option<Option<(u64, u64)>> {
     let (first, last) = range.strip_prefix("bytes=")?.split_once('-')?;
     let number = |text: &str| text.trim().parse::<u64>().ok();

@@ -1,8 +1,9 @@
-//! Imports the images of tasks: from a registry, from this machine's Docker Engine, or from a stored file.
+//! Imports the images of tasks: from a registry, from this machine's Docker Engine, or from a
+//! stored file.
 //!
-//! An image becomes one stored file that never changes, so workers do not need the registry. Two gateways may import
-//! the same image: the result is the same file, and the first one to report it wins. If a gateway dies, another one
-//! repeats its import.
+//! An image becomes one stored file that never changes, so workers do not need the registry. Two
+//! gateways may import the same image: the result is the same file, and the first one to report it
+//! wins. If a gateway dies, another one repeats its import.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -32,8 +33,8 @@ use crate::signer::Signer;
 
 /// Pause between two checks for new tasks.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long an image is pinned, so that it is not deleted before its task is ready. Once the task is ready, its
-/// reference keeps the image.
+/// How long an image is pinned, so that it is not deleted before its task is ready. Once the task
+/// is ready, its reference keeps the image.
 const PIN_SECONDS: u64 = 600;
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of an image's configuration in a registry.
@@ -193,7 +194,8 @@ impl Importer {
         Ok(imported)
     }
 
-    /// Tries again with the password of the task's owner. `error` is why the import has failed without one.
+    /// Tries again with the password of the task's owner. `error` is why the import has failed
+    /// without one.
     fn pull_with_password(
         &self,
         connection: &mut Connection,
@@ -241,7 +243,8 @@ impl Importer {
         Ok(())
     }
 
-    /// Fetches the archive of an image. The Docker Engine's own images take precedence, as with `docker run`.
+    /// Fetches the archive of an image. The Docker Engine's own images take precedence, as with
+    /// `docker run`.
     async fn fetch(&self, repository: &str) -> Result<NamedTempFile, Error> {
         let mut archive = NamedTempFile::new()?;
         if let Some(socket) = self.docker_socket.as_ref().filter(|socket| socket.exists()) {
@@ -388,7 +391,8 @@ fn check_room(path: &Path, bytes: u64) -> Result<(), Error> {
     }
 }
 
-/// Sets the status of a task, unless another gateway was faster, or the task was refreshed or removed meanwhile.
+/// Sets the status of a task, unless another gateway was faster, or the task was refreshed or
+/// removed meanwhile.
 fn set_status(
     connection: &mut Connection,
     signer: &Signer,

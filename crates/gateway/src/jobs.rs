@@ -130,7 +130,8 @@ pub fn cancel(connection: &mut Connection, call: &Call) -> ApiResult {
                 .map(|range| (job.job, range))
                 .collect()
         }
-        // Cancel the jobs of a graph in reverse order. Otherwise canceling a job could start one that waits for it.
+        // Cancel the jobs of a graph in reverse order. Otherwise canceling a job could start one
+        // that waits for it.
         None => connection
             .jobs_in(&job)?
             .iter()
@@ -485,11 +486,12 @@ fn write_results(
     }
 }
 
-/// Streams the output of a chunk from `offset`, or its last `tail` bytes. With `follow`, continues until the chunk has
-/// ended.
+/// Streams the output of a chunk from `offset`, or its last `tail` bytes. With `follow`, continues
+/// until the chunk has ended.
 ///
-/// If a worker is lost, the chunk runs again and normally writes the same output. If it writes something else, or if a
-/// program overwrites its output, the response is aborted, and the client has to discard it and start again.
+/// If a worker is lost, the chunk runs again and normally writes the same output. If it writes
+/// something else, or if a program overwrites its output, the response is aborted, and the client
+/// has to discard it and start again.
 pub fn logs(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult {
     let stream = match call.query.get("stream").map(String::as_str) {
         None | Some("stdout") => OutputStream::Output,

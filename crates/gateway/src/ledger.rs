@@ -1,7 +1,8 @@
 //! The ledger over HTTP (ledger spec §1.8).
 //!
-//! Reads return the masters' views unchanged. Commands are signed by the client: the gateway has no user's key, it only
-//! assembles the signed bytes from the parts of the request, and the masters verify the signature.
+//! Reads return the masters' views unchanged. Commands are signed by the client: the gateway has no
+//! user's key, it only assembles the signed bytes from the parts of the request, and the masters
+//! verify the signature.
 
 use std::sync::LazyLock;
 
@@ -38,7 +39,8 @@ const CURSOR: ApiField = optional("cursor", COUNT, "Only reservations from this 
 const STATE: ApiField = optional("state", Text, "Filter by states, separated by commas");
 const AFTER_PAIR: ApiField = after(Pattern("^[a-z1-5]{1,12}-[a-z1-5]{1,12}$"));
 
-/// Reads: ID, path, description, parameters and response. The masters serve each view under the same path.
+/// Reads: ID, path, description, parameters and response. The masters serve each view under the
+/// same path.
 #[rustfmt::skip]
 const VIEWS: &[(&str, &str, &str, &[ApiField], FieldType)] = &[
     ("get_ledger", "/api/v1/ledger", "Get the state of the ledger", &[], schema::LEDGER),
@@ -111,8 +113,8 @@ const VIEWS: &[(&str, &str, &str, &[ApiField], FieldType)] = &[
         &[required("gwid", WORKLOAD_ID, "The workload, as RESERVATION-NUMBER")], schema::WORKLOAD),
 ];
 
-/// Commands: ID, method, path, action, status of a success, and description. Parameters in the path are arguments of the
-/// action.
+/// Commands: ID, method, path, action, status of a success, and description. Parameters in the path
+/// are arguments of the action.
 #[rustfmt::skip]
 const COMMANDS: &[(&str, Method, &str, Kind, u16, &str)] = &[
     ("register_account", Method::POST, "/api/v1/accounts", Kind::RegisterAccount, 201,
@@ -355,8 +357,8 @@ fn command(connection: &mut Connection, call: &Call) -> ApiResult {
     submit(connection, kind, &[&message[..], &signature].concat())
 }
 
-/// Whether a path parameter is this argument of a command. The path parameter `gwid` matches any argument whose name
-/// ends in `workload_id`.
+/// Whether a path parameter is this argument of a command. The path parameter `gwid` matches any
+/// argument whose name ends in `workload_id`.
 fn is_argument(argument: &str, parameter: &str) -> bool {
     argument == parameter || (parameter == "gwid" && argument.ends_with("workload_id"))
 }

@@ -1,9 +1,11 @@
 //! The gateway: serves the REST API and the web page to clients with an access token.
 //!
-//! It translates HTTP requests into requests to the masters and storage nodes, as a client of the cluster. It keeps no
-//! essential state, so a cluster can have any number of gateways, and each can be killed at any time.
+//! It translates HTTP requests into requests to the masters and storage nodes, as a client of the
+//! cluster. It keeps no essential state, so a cluster can have any number of gateways, and each can
+//! be killed at any time.
 //!
-//! `route` lists all calls of the API. The server, the OpenAPI document and the tests are derived from that list.
+//! `route` lists all calls of the API. The server, the OpenAPI document and the tests are derived
+//! from that list.
 
 mod access;
 mod body;

@@ -1,7 +1,8 @@
 //! Accepts connections while file descriptors are left.
 //!
-//! Connections are refused when three quarters of the descriptors are in use: the rest are needed to serve the open
-//! ones. Each is closed before the next is accepted, or a burst could take all descriptors for a moment.
+//! Connections are refused when three quarters of the descriptors are in use: the rest are needed
+//! to serve the open ones. Each is closed before the next is accepted, or a burst could take all
+//! descriptors for a moment.
 
 use std::io;
 use std::net::SocketAddr;
@@ -41,7 +42,8 @@ impl AddrListener<TcpStream, LimitedAddress> for LimitedListener {
         loop {
             let (stream, peer) = self.0.accept().await?;
             let file_limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-            // The kernel assigns the lowest free descriptor, so its number shows how many are in use.
+            // The kernel assigns the lowest free descriptor, so its number shows how many are in
+            // use.
             if u64::from(stream.as_raw_fd().unsigned_abs()) < file_limit / 4 * 3 {
                 // Otherwise the end of a streamed response waits 40 ms for an acknowledgement.
                 let _ = stream.set_nodelay(true);

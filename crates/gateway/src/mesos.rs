@@ -1,4 +1,5 @@
-//! The cluster in the format of the Mesos API, for existing programs that list contributors (ledger spec §3.8, S0-40).
+//! The cluster in the format of the Mesos API, for existing programs that list contributors (ledger
+//! spec §3.8, S0-40).
 
 use std::collections::BTreeMap;
 

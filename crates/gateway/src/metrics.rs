@@ -19,7 +19,8 @@ pub fn show(connection: &mut Connection, call: &Call) -> ApiResult {
     add_status(&mut metrics, &status);
     add_nodes(&mut metrics, &nodes);
 
-    // Prometheus requests the OpenMetrics content type. Generated clients reject it, so they get plain text.
+    // Prometheus requests the OpenMetrics content type. Generated clients reject it, so they get
+    // plain text.
     let is_wanted = call
         .header("accept")
         .is_some_and(|types| types.contains("openmetrics-text"));

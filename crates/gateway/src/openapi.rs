@@ -285,7 +285,8 @@ fn simplify(schema: &mut Schema) {
     }
 }
 
-/// The schema of an object. Each field has a name, a schema and a description, and is required or not.
+/// The schema of an object. Each field has a name, a schema and a description, and is required or
+/// not.
 fn object_of<'a>(fields: impl Iterator<Item = (&'a str, Value, &'a str, bool)>) -> Value {
     let mut properties = Map::new();
     let mut required = Vec::new();
@@ -338,7 +339,8 @@ fn path_argument(name: &'static str) -> ApiField {
 /// The schema of the arguments of a signed command.
 fn arguments_object(kind: Kind, arguments: &[action::ActionField]) -> Value {
     let mut schema = object_of(arguments.iter().map(|(name, of)| {
-        // Adapt the command line's help texts, which mention files and defaults that do not apply to the API.
+        // Adapt the command line's help texts, which mention files and defaults that do not apply
+        // to the API.
         let about = match *name {
             "json" => "The reservation as JSON text",
             "content" => "Content of the stored file, in base64",

@@ -1,8 +1,10 @@
-//! Connections to the cluster for asynchronous handlers. A `Connection` blocks, so each runs on its own thread.
+//! Connections to the cluster for asynchronous handlers. A `Connection` blocks, so each runs on its
+//! own thread.
 //!
-//! Short queries share a fixed number of connections; if too many are waiting, the client gets an error and should
-//! retry. Queries that also read from storage use separate connections, so that unresponsive storage never delays
-//! others, such as token checks. Long operations, such as file transfers, get a new connection.
+//! Short queries share a fixed number of connections; if too many are waiting, the client gets an
+//! error and should retry. Queries that also read from storage use separate connections, so that
+//! unresponsive storage never delays others, such as token checks. Long operations, such as file
+//! transfers, get a new connection.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -110,7 +112,8 @@ impl Pool {
         answered(answer).await
     }
 
-    /// Returns a body that `write` produces, on a connection of its own, as fast as the client accepts it.
+    /// Returns a body that `write` produces, on a connection of its own, as fast as the client
+    /// accepts it.
     pub fn stream(
         &self,
         write: impl FnOnce(&mut Connection, &mut dyn Write) -> Result<(), Problem> + Send + 'static,
@@ -164,8 +167,8 @@ impl Pool {
     }
 }
 
-/// One pool per token. Its connections act for the token's owner, and the masters and storage nodes authorize them like
-/// any other client. The gateway itself has no access to the data of accounts.
+/// One pool per token. Its connections act for the token's owner, and the masters and storage nodes
+/// authorize them like any other client. The gateway itself has no access to the data of accounts.
 pub struct TokenPools {
     cluster: Cluster,
     pools: Mutex<BTreeMap<AccessToken, Pool>>,

@@ -1,5 +1,5 @@
-//! Error responses: a code for programs, a message for people, and the HTTP status that belongs to the code
-//! (ledger spec §8).
+//! Error responses: a code for programs, a message for people, and the HTTP status that belongs to
+//! the code (ledger spec §8).
 
 use std::borrow::Cow;
 
@@ -11,8 +11,8 @@ use ledger::Rejection;
 use serde_json::{Map, Value, json};
 use wire::ErrorCode;
 
-/// The ledger's codes of each status, separated by spaces. An unlisted code maps to 404 if it ends in `_unknown`, and to 400
-/// otherwise.
+/// The ledger's codes of each status, separated by spaces. An unlisted code maps to 404 if it ends
+/// in `_unknown`, and to 400 otherwise.
 const STATUSES: &[(u16, &str)] = &[
     (400, "kind_unknown"),
     (401, "sender_unknown signature_invalid"),
@@ -97,7 +97,8 @@ impl Problem {
 
     /// Converts the error of a request that changes state.
     ///
-    /// If the master stops responding, it may already have executed the request, so the outcome is unknown.
+    /// If the master stops responding, it may already have executed the request, so the outcome is
+    /// unknown.
     pub fn of_change(error: ClientError) -> Self {
         match error {
             ClientError::NoMaster { .. }

@@ -1,7 +1,7 @@
 //! A reverse proxy that serves the gateway under another address, perhaps below a path.
 //!
-//! The settings name that address. Headers such as `X-Forwarded-Host` are ignored, because any client can send them.
-//! The proxy may forward requests with or without its path prefix.
+//! The settings name that address. Headers such as `X-Forwarded-Host` are ignored, because any
+//! client can send them. The proxy may forward requests with or without its path prefix.
 
 use axum::http::header::{LINK, LOCATION};
 use axum::http::{HeaderMap, Uri};
@@ -47,8 +47,8 @@ impl TryFrom<String> for Proxy {
 }
 
 impl Proxy {
-    /// Fails if one of the gateway's `paths` begins with the prefix. Such a path would be ambiguous, because the proxy may
-    /// have removed the prefix.
+    /// Fails if one of the gateway's `paths` begins with the prefix. Such a path would be
+    /// ambiguous, because the proxy may have removed the prefix.
     pub fn check<'a>(&self, mut paths: impl Iterator<Item = &'a str>) -> Result<(), String> {
         let prefix = &self.prefix;
         match paths.find(|path| !prefix.is_empty() && below(prefix, path).is_some()) {
@@ -59,7 +59,8 @@ impl Proxy {
         }
     }
 
-    /// The path and query of a request without the prefix. `None` if it does not begin with the prefix and a slash.
+    /// The path and query of a request without the prefix. `None` if it does not begin with the
+    /// prefix and a slash.
     pub fn without_prefix(&self, uri: &Uri) -> Option<Uri> {
         below(&self.prefix, uri.path_and_query()?.as_str())
             .filter(|rest| rest.starts_with('/'))?

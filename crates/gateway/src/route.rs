@@ -1,5 +1,5 @@
-//! All calls of the API, one entry each. The server takes its paths from this list, and the OpenAPI document its
-//! descriptions and types.
+//! All calls of the API, one entry each. The server takes its paths from this list, and the OpenAPI
+//! document its descriptions and types.
 
 use axum::http::Method;
 use client::request::{GraphRequest, JobRequest};

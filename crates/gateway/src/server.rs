@@ -1,4 +1,5 @@
-//! The HTTP server: accepts connections, checks tokens, and passes requests to the handlers of their routes.
+//! The HTTP server: accepts connections, checks tokens, and passes requests to the handlers of
+//! their routes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,8 +40,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const TOKEN_INTERVAL: Duration = Duration::from_secs(10);
 /// How long open requests may continue after SIGTERM or SIGINT.
 const GRACE: Duration = Duration::from_secs(2);
-/// Headers of every response. They allow only the page's own scripts, forbid embedding by other sites, and stop proxies
-/// from buffering logs and events.
+/// Headers of every response. They allow only the page's own scripts, forbid embedding by other
+/// sites, and stop proxies from buffering logs and events.
 const HEADERS: [(&str, &str); 5] = [
     (
         "content-security-policy",
@@ -52,7 +53,8 @@ const HEADERS: [(&str, &str); 5] = [
     ("x-accel-buffering", "no"),
 ];
 
-/// Time between attempts to record the address of this gateway, and between checks that a master leads.
+/// Time between attempts to record the address of this gateway, and between checks that a master
+/// leads.
 const ANNOUNCE_PAUSE: Duration = Duration::from_secs(5);
 
 struct Gateway {
@@ -238,7 +240,8 @@ fn methods_of(routes: Vec<&'static Route>) -> MethodRouter<Arc<Gateway>> {
     handlers.fallback_service(other.with_state(()))
 }
 
-/// The paths of tasks end in a slash, as in the Stevedore API, which they imitate. A request without it is redirected.
+/// The paths of tasks end in a slash, as in the Stevedore API, which they imitate. A request
+/// without it is redirected.
 async fn not_found(uri: Uri) -> Problem {
     let path = uri.path();
     let is_task = ["/task", "/result"].iter().any(|first| {
@@ -257,7 +260,8 @@ async fn not_found(uri: Uri) -> Problem {
     Problem::new(ErrorCode::Moved, "the path ends in a slash").location(format!("{path}/{query}"))
 }
 
-/// Checks the origin of each request, handles the prefix of a proxy, and sets the headers of each response.
+/// Checks the origin of each request, handles the prefix of a proxy, and sets the headers of each
+/// response.
 async fn guard(State(gateway): State<Arc<Gateway>>, mut request: Request, next: Next) -> Response {
     let is_bare_prefix = gateway
         .proxy
@@ -318,8 +322,8 @@ async fn describe(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) -> Ap
     reply::json(openapi::document(server.as_deref().unwrap_or("/")))
 }
 
-/// Sets the session cookie. Browsers need it for downloads and events, because scripts cannot add the token to these
-/// requests.
+/// Sets the session cookie. Browsers need it for downloads and events, because scripts cannot add
+/// the token to these requests.
 async fn begin_session(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) -> ApiResult {
     gateway
         .access

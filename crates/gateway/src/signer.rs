@@ -10,15 +10,15 @@ use wire::ErrorCode;
 
 use crate::problem::Problem;
 
-/// Maximum attempts to sign a command. All gateways share one account, so a command must be signed again if another
-/// gateway has used its nonce first.
+/// Maximum attempts to sign a command. All gateways share one account, so a command must be signed
+/// again if another gateway has used its nonce first.
 const TRIES_MAX: usize = 20;
 
 /// Held while a command is sent: nonces have to arrive in order.
 static SENDING: Mutex<()> = Mutex::new(());
 
-/// Returns a secret that all gateways of the cluster share: the key of the gateway account. If there is no such key,
-/// falls back to the secret key of this gateway's certificate.
+/// Returns a secret that all gateways of the cluster share: the key of the gateway account. If
+/// there is no such key, falls back to the secret key of this gateway's certificate.
 pub fn secret(cluster: &Cluster) -> Secret {
     let shared = GATEWAY_ACCOUNT
         .parse()

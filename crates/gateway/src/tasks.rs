@@ -1,7 +1,9 @@
-//! Tasks, their results and the details of results, with the paths and fields of Stevedore (ledger spec §6).
+//! Tasks, their results and the details of results, with the paths and fields of Stevedore (ledger
+//! spec §6).
 //!
-//! A task is a container image, a result is a job that runs it, and a detail is a chunk of that job. The ledger stores
-//! how they belong together; their states come from the masters, as for any other job.
+//! A task is a container image, a result is a job that runs it, and a detail is a chunk of that
+//! job. The ledger stores how they belong together; their states come from the masters, as for any
+//! other job.
 
 use axum::http::header::LOCATION;
 use axum::http::{Method, StatusCode};
@@ -180,9 +182,9 @@ fn task(connection: &mut Connection, call: &Call) -> ApiResult {
 
 /// Returns the idempotency key for the ledger.
 ///
-/// The ledger stores keys per signing account, and the gateway signs for all callers. To keep callers apart, the key is
-/// combined with the caller's account. A request without a key gets a new one, because the gateway may sign the command
-/// again if the reply is lost.
+/// The ledger stores keys per signing account, and the gateway signs for all callers. To keep
+/// callers apart, the key is combined with the caller's account. A request without a key gets a new
+/// one, because the gateway may sign the command again if the reply is lost.
 fn idempotency_key(call: &Call) -> Result<String, Problem> {
     derive_key(call.caller.account, call.idempotency_key().as_deref())
 }
@@ -246,7 +248,8 @@ fn remove(connection: &mut Connection, call: &Call) -> ApiResult {
     reply::json(json!({ "task_id": id }))
 }
 
-/// Executes an action, on behalf of the caller, on the task that the path names, and returns the task's ID.
+/// Executes an action, on behalf of the caller, on the task that the path names, and returns the
+/// task's ID.
 fn change(
     connection: &mut Connection,
     call: &Call,
@@ -270,7 +273,8 @@ fn change(
     Ok(task["task_id"].clone())
 }
 
-/// Adds the ID of the existing task if the repository or the name is taken. The ledger's message ends with it.
+/// Adds the ID of the existing task if the repository or the name is taken. The ledger's message
+/// ends with it.
 fn with_task(problem: Problem) -> Problem {
     if !["repository_exists", "name_exists"].contains(&problem.code()) {
         return problem;

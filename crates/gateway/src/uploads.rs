@@ -1,12 +1,13 @@
 //! Uploads that have not been stored yet, including interrupted ones that the client can resume.
 //!
-//! A file can be sent in parts if it has a name: its UUID, or an idempotency key that the client chose. `Content-Range`
-//! gives the position of each part, as curl sends it when it resumes an upload. Received data stays in a file in
-//! `upload_dir` for up to a day. When the disk is full, the oldest unfinished uploads are removed. The file is locked
-//! while a request writes to it, which also excludes other gateways that use the same directory.
+//! A file can be sent in parts if it has a name: its UUID, or an idempotency key that the client
+//! chose. `Content-Range` gives the position of each part, as curl sends it when it resumes an
+//! upload. Received data stays in a file in `upload_dir` for up to a day. When the disk is full,
+//! the oldest unfinished uploads are removed. The file is locked while a request writes to it,
+//! which also excludes other gateways that use the same directory.
 //!
-//! After a file is stored, its UUID is kept under the same name for a day: a client that did not receive the response
-//! can ask again, and need not send the file again.
+//! After a file is stored, its UUID is kept under the same name for a day: a client that did not
+//! receive the response can ask again, and need not send the file again.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Seek, SeekFrom, Write};
@@ -25,11 +26,13 @@ use crate::problem::Problem;
 
 /// Files are removed after this long without a write.
 const AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
-/// Maximum number of unfinished uploads per account, and of remembered UUIDs. Beyond it, the oldest are removed.
+/// Maximum number of unfinished uploads per account, and of remembered UUIDs. Beyond it, the oldest
+/// are removed.
 const FILES_MAX: usize = 1_000;
 /// The extension of files that contain the UUID of a stored file.
 const STORED: &str = "stored";
-/// Maximum attempts to open and lock a file, which another request may remove between the two steps.
+/// Maximum attempts to open and lock a file, which another request may remove between the two
+/// steps.
 const TRIES_MAX: u32 = 4;
 
 /// The name of an upload. It depends on the account, so that no other account can find the upload.
@@ -51,9 +54,11 @@ pub struct ReceivedFile {
     file: File,
     pub path: PathBuf,
     pub received: u64,
-    /// The length of the whole file; `None` if the client sent the whole file without specifying it.
+    /// The length of the whole file; `None` if the client sent the whole file without specifying
+    /// it.
     pub length: Option<u64>,
-    /// The UUID under which the file was stored by an earlier request. It may have been deleted since.
+    /// The UUID under which the file was stored by an earlier request. It may have been deleted
+    /// since.
     pub stored: Option<FileId>,
     /// True if a later request can resume the upload.
     has_name: bool,
@@ -147,7 +152,8 @@ impl UploadDir {
         }
     }
 
-    /// Receives a file, or a part of the file with this name. A file without a name cannot be sent in parts.
+    /// Receives a file, or a part of the file with this name. A file without a name cannot be sent
+    /// in parts.
     pub async fn receive(
         &self,
         name: Option<&str>,
@@ -168,7 +174,8 @@ impl UploadDir {
             return Err(Problem::field("Content-Range", message));
         }
 
-        // A client may use a key again, for the next day's file for example. The length distinguishes most such files.
+        // A client may use a key again, for the next day's file for example. The length
+        // distinguishes most such files.
         let name = name
             .zip(span.length)
             .map(|(name, length)| format!("{name}-{length}"));
@@ -250,7 +257,8 @@ impl UploadDir {
         )
     }
 
-    /// Returns the upload directory of an account. Each account has its own limit on the number of uploads.
+    /// Returns the upload directory of an account. Each account has its own limit on the number of
+    /// uploads.
     pub fn of(&self, account: Name) -> Result<Self, Problem> {
         self.make_dir().map_err(|error| self.failed(&error))?;
         Ok(Self {
@@ -282,9 +290,9 @@ impl UploadDir {
         }
     }
 
-    /// Creates the directory, and checks that only this user can access it. This matters because the gateway deletes
-    /// old files there, and under /var/tmp another user could have created the directory first, or put a link in its
-    /// place.
+    /// Creates the directory, and checks that only this user can access it. This matters because
+    /// the gateway deletes old files there, and under /var/tmp another user could have created the
+    /// directory first, or put a link in its place.
     fn make_dir(&self) -> io::Result<()> {
         DirBuilder::new()
             .recursive(true)
@@ -355,8 +363,9 @@ impl UploadDir {
         ))
     }
 
-    /// Makes sure that `needed` bytes are free, besides those reserved for other programs. If necessary, removes
-    /// unfinished uploads that no request writes to, the oldest first. If even that would not suffice, removes none.
+    /// Makes sure that `needed` bytes are free, besides those reserved for other programs. If
+    /// necessary, removes unfinished uploads that no request writes to, the oldest first. If even
+    /// that would not suffice, removes none.
     fn make_room(&self, needed: u64) -> Result<(), Problem> {
         let free =
             || node::disk::free_bytes(&self.dir).saturating_sub(node::disk::WORKER_FREE_BYTES_MIN);
@@ -388,7 +397,8 @@ impl UploadDir {
         Err(self.failed(&io::ErrorKind::StorageFull.into()))
     }
 
-    /// Removes files that are too old, and the oldest ones of this account until at most `files_max` of each kind are left.
+    /// Removes files that are too old, and the oldest ones of this account until at most
+    /// `files_max` of each kind are left.
     fn clean(&self, files_max: usize) {
         for dir in self.all_dirs() {
             let files_max = if dir == self.dir {
@@ -409,7 +419,8 @@ impl UploadDir {
     }
 }
 
-/// Lists either the remembered UUIDs (`are_stored`) or the unfinished uploads, each with its age, oldest first.
+/// Lists either the remembered UUIDs (`are_stored`) or the unfinished uploads, each with its age,
+/// oldest first.
 fn list(dir: &Path, are_stored: bool) -> Vec<(Duration, PathBuf)> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let entries = entries

@@ -1,7 +1,8 @@
 //! The archive of an image: its layers and its configuration.
 //!
-//! There are two formats, both tar archives. `docker save` lists the files in `manifest.json`; an OCI layout starts at
-//! `index.json` and names each file by its hash. Newer versions of `docker save` write both.
+//! There are two formats, both tar archives. `docker save` lists the files in `manifest.json`; an
+//! OCI layout starts at `index.json` and names each file by its hash. Newer versions of
+//! `docker save` write both.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -337,7 +338,8 @@ fn architecture() -> &'static str {
     }
 }
 
-/// Resolves `.`, `..` and empty components. The result is only looked up among the members, never used as a path.
+/// Resolves `.`, `..` and empty components. The result is only looked up among the members, never
+/// used as a path.
 fn normalized(name: &[u8]) -> Vec<u8> {
     let mut components: Vec<&[u8]> = Vec::new();
     for component in name.split(|byte| *byte == b'/') {

@@ -1,5 +1,6 @@
-//! The Container Device Interface: files that say what a container needs to use a device, such as the libraries of a
-//! GPU's driver. See <https://github.com/cncf-tags/container-device-interface/blob/main/SPEC.md>.
+//! The Container Device Interface: files that say what a container needs to use a device, such as
+//! the libraries of a GPU's driver. See
+//! <https://github.com/cncf-tags/container-device-interface/blob/main/SPEC.md>.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -56,7 +57,8 @@ pub(crate) struct DeviceMount {
     pub(crate) options: Vec<String>,
 }
 
-/// A program of the machine that the runtime calls, for example to update the container's cache of libraries.
+/// A program of the machine that the runtime calls, for example to update the container's cache of
+/// libraries.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct DeviceHook {
@@ -116,10 +118,12 @@ impl DeviceSpecs {
         all
     }
 
-    /// The edits for the devices with these files of the machine. The error is a file that no device has.
+    /// The edits for the devices with these files of the machine. The error is a file that no
+    /// device has.
     ///
-    /// Names are not used, because they may be indexes of another order. Of the devices that have a file, the one with
-    /// the fewest files is meant: another one, usually named `all`, stands for all of them.
+    /// Names are not used, because they may be indexes of another order. Of the devices that have a
+    /// file, the one with the fewest files is meant: another one, usually named `all`, stands for
+    /// all of them.
     pub fn edits_for<'a>(&self, files: &[&'a Path]) -> Result<ContainerEdits, &'a Path> {
         let mut edits = ContainerEdits::default();
         let mut used_specs = Vec::new();

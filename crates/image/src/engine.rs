@@ -1,8 +1,8 @@
 //! Runs containers in a Docker Engine, through its API.
 //!
-//! A container is a child of the engine, so it keeps running if the process that started it dies. To clean up such
-//! leftovers, a container is named after its owner and its place (such as a worker's slot). Starting the next container
-//! in that place removes the old one.
+//! A container is a child of the engine, so it keeps running if the process that started it dies.
+//! To clean up such leftovers, a container is named after its owner and its place (such as a
+//! worker's slot). Starting the next container in that place removes the old one.
 
 use std::fs;
 use std::future::pending;
@@ -48,11 +48,13 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 /// How long to wait for the removal of a container. It is short because a slot waits for it.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How many times to check whether another process has removed the container, and the pause between two checks.
+/// How many times to check whether another process has removed the container, and the pause between
+/// two checks.
 const CHECKS_MAX: u32 = 60;
 const CHECK_PAUSE: Duration = Duration::from_millis(50);
-/// The shortest and the longest pause between two requests for a container's usage. Each pause is a fifth longer than
-/// the previous one, so the last measurement misses at most a sixth of the run time, and at most a second.
+/// The shortest and the longest pause between two requests for a container's usage. Each pause is a
+/// fifth longer than the previous one, so the last measurement misses at most a sixth of the run
+/// time, and at most a second.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
 const CONFLICT: u16 = 409;
@@ -62,7 +64,8 @@ const NOT_FOUND: u16 = 404;
 #[derive(Clone, Debug)]
 pub struct Engine {
     pub socket: PathBuf,
-    /// Prefix of the names of all images and containers that belong to the caller. Lowercase letters, digits and `-`.
+    /// Prefix of the names of all images and containers that belong to the caller. Lowercase
+    /// letters, digits and `-`.
     pub owner: String,
 }
 
@@ -172,11 +175,12 @@ pub fn remove(socket: &Path, container: &str) -> Result<(), String> {
     })
 }
 
-/// Runs the container that `REQUEST` in the working directory describes, and returns its exit code. `None` means that
-/// the engine stopped responding while the container ran, so it may still be running.
+/// Runs the container that `REQUEST` in the working directory describes, and returns its exit code.
+/// `None` means that the engine stopped responding while the container ran, so it may still be
+/// running.
 ///
-/// Standard input, output and error are those of this process, and SIGTERM is forwarded. The caller has to `remove` the
-/// container afterwards, even if this process was killed.
+/// Standard input, output and error are those of this process, and SIGTERM is forwarded. The caller
+/// has to `remove` the container afterwards, even if this process was killed.
 pub fn run(socket: &Path, container: &str) -> Option<i32> {
     let ran = block_on(async {
         let docker = connect(socket, TIMEOUT).await?;
@@ -324,7 +328,8 @@ async fn start(docker: &Docker, name: &str) -> Result<ContainerStreams, Error> {
             status_code: CONFLICT,
             ..
         }) => {
-            // A container is left over in this place: the processes that should have removed it were killed.
+            // A container is left over in this place: the processes that should have removed it
+            // were killed.
             remove_container(docker, name).await?;
             docker.create_container(Some(options), request).await?
         }
@@ -400,7 +405,8 @@ async fn attend(docker: &Docker, name: &str, streams: ContainerStreams) -> Resul
     }
 }
 
-/// Copies the container's output to that of this process, until it ends. Returns the first write error.
+/// Copies the container's output to that of this process, until it ends. Returns the first write
+/// error.
 async fn write_output(
     mut output: impl Stream<Item = Result<LogOutput, Error>> + Unpin,
 ) -> Option<io::Error> {

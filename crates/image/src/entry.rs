@@ -1,7 +1,7 @@
 //! Entries of tar archives, read with bounded memory.
 //!
-//! The `tar` crate reads names of any length into memory. `Limited` prevents this by limiting the bytes read for an
-//! entry's headers. The limit is lifted while the entry's content is read.
+//! The `tar` crate reads names of any length into memory. `Limited` prevents this by limiting the
+//! bytes read for an entry's headers. The limit is lifted while the entry's content is read.
 
 use std::cell::Cell;
 use std::io::{self, Read, Seek, SeekFrom};

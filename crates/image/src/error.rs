@@ -16,7 +16,8 @@ pub enum ImageError {
 }
 
 impl ImageError {
-    /// Classifies a read error. An OS error is a fault of this machine; any other means that the image is invalid.
+    /// Classifies a read error. An OS error is a fault of this machine; any other means that the
+    /// image is invalid.
     pub(crate) fn of_read(what: &str, error: io::Error) -> Self {
         match error.raw_os_error() {
             Some(_) => Self::Machine {

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use tar::{Builder, EntryType, Header};
 
-/// Writes an image archive from the layers (lowest first) and the configuration that a registry returned.
+/// Writes an image archive from the layers (lowest first) and the configuration that a registry
+/// returned.
 pub fn pack(name: &str, config: &str, layers: &mut [File], to: &mut File) -> io::Result<()> {
     let mut archive = Builder::new(to);
     let names: Vec<String> = (0..layers.len())

@@ -1,5 +1,6 @@
-//! Forwards a port to a container. The container has only a loopback network, so this process accepts connections and
-//! relays their bytes. The container itself cannot open connections to other machines.
+//! Forwards a port to a container. The container has only a loopback network, so this process
+//! accepts connections and relays their bytes. The container itself cannot open connections to
+//! other machines.
 
 use std::fs::File;
 use std::io;
@@ -25,7 +26,8 @@ pub struct Port {
 }
 
 impl Port {
-    /// Listens on `address`, and forwards to the port `inside`. Connections wait until `find` returns the id of a process in the container.
+    /// Listens on `address`, and forwards to the port `inside`. Connections wait until `find`
+    /// returns the id of a process in the container.
     pub fn open(
         address: SocketAddr,
         inside: u16,
@@ -52,7 +54,8 @@ impl Port {
                 }
             };
 
-            // From here on, this thread's new sockets are in the container's network. The listener stays in the host's.
+            // From here on, this thread's new sockets are in the container's network. The listener
+            // stays in the host's.
             move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
             runtime.block_on(forward(listener, inside, closed))
         })?;

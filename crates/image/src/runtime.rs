@@ -1,8 +1,9 @@
-//! The configuration of a container: `config.json` for an OCI runtime, or the request to a Docker Engine.
+//! The configuration of a container: `config.json` for an OCI runtime, or the request to a Docker
+//! Engine.
 //!
-//! It is stricter than Docker's default: only a loopback network, no devices but its GPUs, no new privileges. There is no user
-//! namespace, so root in the container is root of the machine, confined only by the capabilities and system calls that
-//! are denied here.
+//! It is stricter than Docker's default: only a loopback network, no devices but its GPUs, no new
+//! privileges. There is no user namespace, so root in the container is root of the machine,
+//! confined only by the capabilities and system calls that are denied here.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -41,8 +42,8 @@ pub struct Container<'a> {
     pub edits: &'a ContainerEdits,
 }
 
-/// The capabilities of root in a container: Docker's defaults without those for devices, raw sockets, the audit log and
-/// file capabilities.
+/// The capabilities of root in a container: Docker's defaults without those for devices, raw
+/// sockets, the audit log and file capabilities.
 const CAPABILITIES: &[&str] = &[
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
@@ -97,9 +98,9 @@ const ENOSYS: u32 = 38;
 const CLONE_NEWUSER: u64 = 0x1000_0000;
 
 impl Container<'_> {
-    /// The request that creates the container in a Docker Engine. `memory` is in bytes, 0 for no limit; `processes`
-    /// limits the number of simultaneous processes; without `has_input`, standard input is empty. The engine runs no
-    /// hooks for devices.
+    /// The request that creates the container in a Docker Engine. `memory` is in bytes, 0 for no
+    /// limit; `processes` limits the number of simultaneous processes; without `has_input`,
+    /// standard input is empty. The engine runs no hooks for devices.
     pub fn request(
         &self,
         image: &str,
@@ -314,7 +315,8 @@ fn seccomp() -> Value {
         "syscalls": [
             { "names": DENIED_CALLS, "action": "SCMP_ACT_ERRNO", "errnoRet": EPERM },
             { "names": ["clone"], "action": "SCMP_ACT_ERRNO", "errnoRet": EPERM, "args": [new_user] },
-            // A filter cannot read the flags of `clone3`. On ENOSYS, the C library falls back to `clone`.
+            // A filter cannot read the flags of `clone3`. On ENOSYS, the C library falls back to
+            // `clone`.
             { "names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS },
         ],
     })

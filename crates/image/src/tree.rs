@@ -1,8 +1,8 @@
 //! The files of an image, merged from its layers into one tree in memory.
 //!
-//! Symbolic links are resolved within the tree, as the programs in the image will resolve them: `..` stops at the
-//! image's root, and an absolute target starts there. The file system is not involved, so no link can lead to a file of
-//! the machine.
+//! Symbolic links are resolved within the tree, as the programs in the image will resolve them:
+//! `..` stops at the image's root, and an absolute target starts there. The file system is not
+//! involved, so no link can lead to a file of the machine.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ const DEPTH_MAX: usize = 256;
 const COMPONENT_SIZE_MAX: usize = 255;
 /// The maximum number of links to follow for one path, as in the kernel.
 const LINKS_MAX: u32 = 40;
-/// The maximum number of path components in these links together. Otherwise targets such as `a/../a/../…` could take
-/// hours.
+/// The maximum number of path components in these links together. Otherwise targets such as
+/// `a/../a/../…` could take hours.
 const LINKED_NAMES_MAX: usize = 4096;
 
 /// Prefix of an entry that removes a file of a lower layer.
@@ -260,7 +260,8 @@ impl FileTree {
         Some(&at.children.get(last)?.node)
     }
 
-    /// Resolves the links in `path`, including the last component if `follow_last` is set. The result need not exist.
+    /// Resolves the links in `path`, including the last component if `follow_last` is set. The
+    /// result need not exist.
     fn resolve(&self, path: &[Vec<u8>], follow_last: bool) -> Result<Vec<Vec<u8>>, String> {
         // The components resolved so far, each with its directory if it is one.
         let mut at: Vec<(Vec<u8>, Option<&DirectoryNode>)> = Vec::new();

@@ -69,11 +69,11 @@ struct Unpacking {
     can_chown: bool,
 }
 
-/// Unpacks an image into the new directory `into`, with the root file system in `into/rootfs`. After an error, the
-/// caller has to remove the directory.
+/// Unpacks an image into the new directory `into`, with the root file system in `into/rootfs`.
+/// After an error, the caller has to remove the directory.
 ///
-/// Owners are set if the process has the permission to. Devices, extended attributes, and setuid and setgid bits are
-/// dropped. The archive may be compressed with gzip or zstd.
+/// Owners are set if the process has the permission to. Devices, extended attributes, and setuid
+/// and setgid bits are dropped. The archive may be compressed with gzip or zstd.
 pub fn unpack(archive: &File, into: &Path, mut limits: UnpackLimits) -> Result<Image, ImageError> {
     let plain = decompressed(archive, into, limits.bytes_max)?;
     // The uncompressed copy of the archive counts against the disk space limit too.
@@ -122,8 +122,8 @@ pub fn unpack(archive: &File, into: &Path, mut limits: UnpackLimits) -> Result<I
     Ok(image)
 }
 
-/// If the archive is compressed, returns an uncompressed copy and its length. The copy is needed because members are
-/// read out of order. It is unlinked, so it disappears when it is closed.
+/// If the archive is compressed, returns an uncompressed copy and its length. The copy is needed
+/// because members are read out of order. It is unlinked, so it disappears when it is closed.
 fn decompressed(
     archive: &File,
     into: &Path,
@@ -286,7 +286,8 @@ impl Unpacking {
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// Creates the directory at `path` with all its contents. An error contains the path that failed.
+    /// Creates the directory at `path` with all its contents. An error contains the path that
+    /// failed.
     fn write(
         &mut self,
         directory: &DirectoryNode,
@@ -326,7 +327,8 @@ impl Unpacking {
         if self.can_chown {
             lchown(path, Some(uid), Some(gid))?;
         }
-        // The time matters: Python, for example, recompiles a module whose modification time has changed.
+        // The time matters: Python, for example, recompiles a module whose modification time has
+        // changed.
         let mtime = UNIX_EPOCH
             .checked_add(Duration::from_secs(content.mtime))
             .unwrap_or(UNIX_EPOCH);
@@ -364,7 +366,8 @@ impl Unpacking {
     }
 }
 
-/// Classifies an error from writing below `root`. An invalid name or too many links is a fault of the image.
+/// Classifies an error from writing below `root`. An invalid name or too many links is a fault of
+/// the image.
 fn unwritten(root: &Path, path: &Path, error: io::Error) -> ImageError {
     if matches!(
         error.kind(),

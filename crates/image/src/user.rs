@@ -10,8 +10,8 @@ pub struct User {
     pub home: String,
 }
 
-/// Resolves `USER` or `USER:GROUP`, given as names or numbers, as Docker does; empty for root. `passwd` and `group` are
-/// the contents of the image's files.
+/// Resolves `USER` or `USER:GROUP`, given as names or numbers, as Docker does; empty for root.
+/// `passwd` and `group` are the contents of the image's files.
 pub(crate) fn find(name: &str, passwd: &str, group: &str) -> Result<User, String> {
     let (user, named_group) = name
         .split_once(':')

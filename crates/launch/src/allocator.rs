@@ -1,6 +1,7 @@
 //! Starts guest workers in another system while jobs wait for them.
 //!
-//! The masters compute the demand (`master/src/core/query/demand.rs`), `planner` decides, and `backend` acts.
+//! The masters compute the demand (`master/src/core/query/demand.rs`), `planner` decides, and
+//! `backend` acts.
 
 pub mod backend;
 mod planner;
@@ -26,7 +27,8 @@ use planner::{AllocStep, Allocation, AllocationState, Planner};
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 /// An allocation may be queued for this long.
 const INVITATION_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
-/// An invitation without an allocation is revoked at this age. A younger one may belong to a submit in progress.
+/// An invitation without an allocation is revoked at this age. A younger one may belong to a submit
+/// in progress.
 const ORPHAN_AGE: Duration = Duration::from_secs(60);
 
 const STILL_QUEUED: &str =
@@ -243,7 +245,8 @@ impl Allocator {
         }
     }
 
-    /// Revokes the unused invitations of these allocations, and now and then of all that are not listed.
+    /// Revokes the unused invitations of these allocations, and now and then of all that are not
+    /// listed.
     fn revoke_invitations(&mut self, ended: &[String]) -> Result<(), ClientError> {
         let clock = self.connection.clock();
         if ended.is_empty() && clock.now() < self.tidy_at {

@@ -1,8 +1,8 @@
 //! The directory of a new cluster: the files of its operator, and a directory for each process.
 //!
-//! `zg dev` and `zg server init` create one for processes on this machine. `zg cluster init` creates one whose
-//! subdirectories are copied to other machines. Further processes join with an invitation, and get the same kind of
-//! directory: see `crates/node/src/directory.rs`.
+//! `zg dev` and `zg server init` create one for processes on this machine. `zg cluster init`
+//! creates one whose subdirectories are copied to other machines. Further processes join with an
+//! invitation, and get the same kind of directory: see `crates/node/src/directory.rs`.
 
 mod directory;
 mod plan;
@@ -55,8 +55,8 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Creates or completes the cluster directory at `dir`, or creates a temporary one. `counts` has the number of
-    /// processes of each role.
+    /// Creates or completes the cluster directory at `dir`, or creates a temporary one. `counts`
+    /// has the number of processes of each role.
     pub fn make(
         dir: Option<&Path>,
         counts: &[(Role, u16)],
@@ -88,7 +88,8 @@ impl Layout {
         made
     }
 
-    /// Creates a cluster directory for processes on the machines in `places`. A restored cluster has a receipt key already.
+    /// Creates a cluster directory for processes on the machines in `places`. A restored cluster
+    /// has a receipt key already.
     pub fn init(
         dir: &Path,
         places: Vec<Place>,
@@ -252,7 +253,8 @@ impl Layout {
             )?;
         }
 
-        // The first master to lead imports these certificates. All other processes get the keys from the masters.
+        // The first master to lead imports these certificates. All other processes get the keys
+        // from the masters.
         let operator = ProcessDir(self.dir.clone()).certificate(Role::Client, "client")?;
         for own in self
             .nodes
@@ -315,14 +317,15 @@ impl Layout {
             cpus: share.map(|share| share.cpus).unwrap_or_default(),
             fuse: Some(choices.mounts_inputs),
             storage_dirs: storage.map(|node| format!("../{}", node.name)).collect(),
-            // Programs must not see the keys in the cluster directory. The worker's own directory may be copied elsewhere.
+            // Programs must not see the keys in the cluster directory. The worker's own directory
+            // may be copied elsewhere.
             hidden: vec![self.dir.display().to_string()],
             ..common
         }
     }
 
-    /// Adds an address for metrics to the settings of each process, and lists them in metrics.json for Prometheus
-    /// (`file_sd_configs`).
+    /// Adds an address for metrics to the settings of each process, and lists them in metrics.json
+    /// for Prometheus (`file_sd_configs`).
     pub fn serve_metrics(&self) -> Result<(), Failure> {
         let mut ports = FreePorts::default();
         let mut targets = Vec::new();
@@ -331,7 +334,8 @@ impl Layout {
                 .map_err(|error| Failure::io(&node.dir.settings(), &error))
         };
 
-        // The processes have not started yet, so their own ports look free. Skip all ports that the settings mention.
+        // The processes have not started yet, so their own ports look free. Skip all ports that the
+        // settings mention.
         let taken = self
             .nodes
             .iter()
@@ -370,7 +374,8 @@ impl Layout {
     }
 }
 
-/// Refuses to change the masters of an existing cluster: founding a new Raft group would lose acknowledged log entries.
+/// Refuses to change the masters of an existing cluster: founding a new Raft group would lose
+/// acknowledged log entries.
 fn check_masters(dir: &Path, places: &[Place]) -> Result<(), Failure> {
     let wanted = places
         .iter()

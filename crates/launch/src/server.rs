@@ -1,7 +1,8 @@
 //! A server: a master, a load balancer, a storage node and a gateway under one supervisor.
 //!
-//! The directory of a server has one subdirectory for each role. That of the first server is also the operator's cluster
-//! directory. All roles run the build that the master runs, which differs from the installed one until an upgrade.
+//! The directory of a server has one subdirectory for each role. That of the first server is also
+//! the operator's cluster directory. All roles run the build that the master runs, which differs
+//! from the installed one until an upgrade.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -78,8 +79,8 @@ impl ServerStart {
         ProcessDir(self.dir.join(role.word()))
     }
 
-    /// True if the directory is that of a server which has joined a cluster. Unlike an interrupted founding, it has no
-    /// files of an operator.
+    /// True if the directory is that of a server which has joined a cluster. Unlike an interrupted
+    /// founding, it has no files of an operator.
     pub fn has_joined(&self) -> bool {
         !self.dir.join("keys").exists() && self.roles().next().is_some()
     }
@@ -124,8 +125,8 @@ impl ServerStart {
         }))
     }
 
-    /// Runs the server, or installs its unit. A new server fails if one of its processes cannot start; later, the
-    /// others keep running.
+    /// Runs the server, or installs its unit. A new server fails if one of its processes cannot
+    /// start; later, the others keep running.
     pub fn start(self, address: Option<&str>, is_new: bool) -> CommandResult {
         if self.roles().next().is_none() {
             let message = format!("{} has no server", quoted(&self.dir));
@@ -241,7 +242,8 @@ impl ServerStart {
         }
     }
 
-    /// Moves the other roles to the build of the master with this data directory, unless that is `build` already.
+    /// Moves the other roles to the build of the master with this data directory, unless that is
+    /// `build` already.
     fn follow_master(
         &self,
         master: Option<&Path>,

@@ -1,7 +1,7 @@
 //! Starts, restarts and stops the processes of `zg dev` or of a server.
 //!
-//! A process that exits is reported and restarted, unless it was removed from the cluster. If the supervisor itself is
-//! killed, the kernel kills its processes.
+//! A process that exits is reported and restarted, unless it was removed from the cluster. If the
+//! supervisor itself is killed, the kernel kills its processes.
 
 mod signals;
 
@@ -25,14 +25,15 @@ use wire::{ErrorCode, Instant, Role};
 
 pub use signals::Signals;
 
-/// Pause before a process is restarted. It doubles with each restart, and is reset once the process has run for
-/// `STABLE_AFTER`.
+/// Pause before a process is restarted. It doubles with each restart, and is reset once the process
+/// has run for `STABLE_AFTER`.
 const RESTART_PAUSE: Duration = Duration::from_millis(200);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// A process counts as broken if it exits this many times before the cluster is ready.
 const FAILED_STARTS_MAX: u32 = 3;
-/// Time between SIGTERM and SIGKILL. A worker gives its programs up to 20 s, and then stores their remains.
+/// Time between SIGTERM and SIGKILL. A worker gives its programs up to 20 s, and then stores their
+/// remains.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_ORDER: [&[Role]; 4] = [
     &[Role::Gateway, Role::Worker],
@@ -105,8 +106,8 @@ impl Processes {
             .try_for_each(|process| process.start(self.program.as_ref(), now))
     }
 
-    /// Reports processes that have ended, and restarts them after a pause. With `is_starting`, fails if a process keeps
-    /// exiting.
+    /// Reports processes that have ended, and restarts them after a pause. With `is_starting`,
+    /// fails if a process keeps exiting.
     pub fn restart_ended(&mut self, is_starting: bool) -> Result<(), Failure> {
         let now = self.clock.now();
         for process in &mut self.processes {
@@ -163,13 +164,14 @@ impl Processes {
         format!("Last lines of the logs:{}", lines.collect::<String>())
     }
 
-    /// Stops all processes. Workers are first, so that they can still return their chunks; storage nodes and masters
-    /// are last.
+    /// Stops all processes. Workers are first, so that they can still return their chunks; storage
+    /// nodes and masters are last.
     pub fn stop(&mut self, signals: &Signals) {
         self.stop_waves(&STOP_ORDER, signals);
     }
 
-    /// Runs all roles except masters from another program. Those that run are stopped, and `restart_ended` starts them.
+    /// Runs all roles except masters from another program. Those that run are stopped, and
+    /// `restart_ended` starts them.
     pub fn use_program(&mut self, program: Option<KeptProgram>, signals: &Signals) {
         self.program = program;
         self.stop_waves(&STOP_ORDER[..STOP_ORDER.len() - 1], signals);
@@ -221,8 +223,8 @@ impl NodeProcess {
         command
             .arg(self.plan.dir.settings())
             .current_dir(self.plan.dir.0.parent().unwrap_or(Path::new("/")));
-        // Give the process its own group. Ctrl-C then reaches only the supervisor, which stops the processes in the right
-        // order.
+        // Give the process its own group. Ctrl-C then reaches only the supervisor, which stops the
+        // processes in the right order.
         command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -243,7 +245,8 @@ impl NodeProcess {
         command.env_remove(node::settings::MASTERS_VARIABLE);
 
         let parent = getpid();
-        // SAFETY: between fork and exec, the closure makes only async-signal-safe calls and allocates nothing.
+        // SAFETY: between fork and exec, the closure makes only async-signal-safe calls and
+        // allocates nothing.
         unsafe { command.pre_exec(move || follow_parent(parent)) };
         let child = command.spawn().map_err(|error| failed("zg", error))?;
         self.state = ProcessState::Running { child, since: now };
@@ -308,8 +311,8 @@ impl NodeProcess {
     }
 }
 
-/// Runs in the child between fork and exec. Makes the kernel kill the child when the parent dies, and restores the
-/// default handling of signals.
+/// Runs in the child between fork and exec. Makes the kernel kill the child when the parent dies,
+/// and restores the default handling of signals.
 fn follow_parent(parent: Pid) -> io::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     // The parent may have died before the call.
@@ -319,7 +322,8 @@ fn follow_parent(parent: Pid) -> io::Result<()> {
     Signals::restore()
 }
 
-/// Sends SIGTERM, and SIGKILL after a timeout or a second Ctrl-C. Returns when all processes have ended.
+/// Sends SIGTERM, and SIGKILL after a timeout or a second Ctrl-C. Returns when all processes have
+/// ended.
 fn stop_children(mut children: Vec<&mut Child>, clock: &Clock, signals: &Signals) {
     for child in &children {
         // The child has not been waited for, so its process ID cannot have been reused.

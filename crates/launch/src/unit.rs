@@ -1,4 +1,5 @@
-//! Installs a server or a single process as a systemd unit: a system unit for root, and a user unit for others.
+//! Installs a server or a single process as a systemd unit: a system unit for root, and a user unit
+//! for others.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Conversion between JSON and the packed encoding, using the names and types in the table of actions (ledger spec
-//! §1.2).
+//! Conversion between JSON and the packed encoding, using the names and types in the table of
+//! actions (ledger spec §1.2).
 
 use serde_json::{Map, Value};
 
@@ -24,7 +24,8 @@ pub(crate) fn size_rate_text(units: u64) -> String {
 
 /// Packs the arguments of an action.
 ///
-/// A reservation can be given as the object `data_reservation`. Its canonical text then becomes the argument `json`.
+/// A reservation can be given as the object `data_reservation`. Its canonical text then becomes the
+/// argument `json`.
 pub fn encode(kind: Kind, arguments: &Map<String, Value>) -> Result<Vec<u8>> {
     let mut arguments = arguments.clone();
     if kind == Kind::RegisterReservation
@@ -222,7 +223,8 @@ pub(crate) fn role_names(roles: u16) -> Value {
         .collect()
 }
 
-/// The canonical JSON of a reservation, which its customer signs: keys sorted, no spaces (ledger spec §5.1).
+/// The canonical JSON of a reservation, which its customer signs: keys sorted, no spaces (ledger
+/// spec §5.1).
 pub fn canonical_json(text: &str) -> Result<String> {
     crate::json::parse(text).map(|value| value.to_string())
 }
@@ -291,7 +293,8 @@ fn unpack_json(of: &Type, from: &mut ArgumentReader<'_>) -> Value {
     }
 }
 
-/// Converts a number to JSON. From 2^53 on, where many JSON parsers lose precision, it becomes a string of digits.
+/// Converts a number to JSON. From 2^53 on, where many JSON parsers lose precision, it becomes a
+/// string of digits.
 pub fn number_json(number: u64) -> Value {
     const EXACT_MAX: u64 = (1 << 53) - 1;
     if number > EXACT_MAX {

@@ -28,7 +28,8 @@ impl Ledger {
     pub fn admit(&self, bytes: &[u8]) -> Admission {
         let checked = SignedCommand::decode(bytes).and_then(|command| {
             let (_, answered) = self.check_command(&command)?;
-            // A task's run is logged together with its job. An invalid run has no job, so it must be refused here.
+            // A task's run is logged together with its job. An invalid run has no job, so it must
+            // be refused here.
             if answered.is_none() && command.kind == Kind::RunTask as u16 {
                 self.check_run(command.account, &command.digest(), command.body)?;
             }
@@ -41,8 +42,8 @@ impl Ledger {
         }
     }
 
-    /// Checks cluster, sender, signature and nonce. Returns the key that has signed, and the earlier reply if this very
-    /// command was answered before.
+    /// Checks cluster, sender, signature and nonce. Returns the key that has signed, and the
+    /// earlier reply if this very command was answered before.
     fn check_command(&self, command: &SignedCommand<'_>) -> Result<(PublicKey, Option<Reply>)> {
         let SignedCommand {
             account: sender,
@@ -67,7 +68,8 @@ impl Ledger {
                 "the registration is not signed with the key being registered"
             );
             ensure!(nonce > 0, "nonce_replayed", "nonces start at 1");
-            // Without an account there is no nonce to use up, so a registration that would fail stays out of the log.
+            // Without an account there is no nonce to use up, so a registration that would fail
+            // stays out of the log.
             return self
                 .check_registration(sender, command.body)
                 .map(|_| (key, None));
@@ -106,7 +108,8 @@ impl Ledger {
         self.apply_on(bytes, None, epoch_us)
     }
 
-    /// Applies a command that may offer a node. `machine` is the sender's worker that `offered_node` names.
+    /// Applies a command that may offer a node. `machine` is the sender's worker that
+    /// `offered_node` names.
     pub fn apply_on(
         &mut self,
         bytes: &[u8],
@@ -231,7 +234,8 @@ impl Ledger {
         self.finish(LedgerInput::Tick)
     }
 
-    /// Performs an action and returns its packed result. Every action checks everything before it changes anything.
+    /// Performs an action and returns its packed result. Every action checks everything before it
+    /// changes anything.
     fn perform(
         &mut self,
         command: &SignedCommand<'_>,

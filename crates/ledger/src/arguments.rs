@@ -1,7 +1,7 @@
 //! Reads the packed arguments of actions.
 //!
-//! A body of the wrong shape is always reported as `body_malformed`, whatever its values are. Otherwise the first
-//! invalid value determines the error.
+//! A body of the wrong shape is always reported as `body_malformed`, whatever its values are.
+//! Otherwise the first invalid value determines the error.
 
 use std::ops::RangeInclusive;
 
@@ -30,7 +30,8 @@ pub(crate) fn unpack<'a, T>(
     reader.invalid.map_or(Ok(arguments), Err)
 }
 
-/// Reads arguments one by one. After an error it returns placeholder values, and `unpack` reports the error at the end.
+/// Reads arguments one by one. After an error it returns placeholder values, and `unpack` reports
+/// the error at the end.
 pub(crate) struct ArgumentReader<'a> {
     rest: &'a [u8],
     is_malformed: bool,
@@ -108,7 +109,8 @@ impl<'a> ArgumentReader<'a> {
         !self.rest.is_empty() && self.bool()
     }
 
-    /// The name of a node, as an argument that was added to an action later. Empty if it is left out.
+    /// The name of a node, as an argument that was added to an action later. Empty if it is left
+    /// out.
     pub(crate) fn node(&mut self) -> String {
         self.appended(|from| from.text(0..=256)).unwrap_or_default()
     }

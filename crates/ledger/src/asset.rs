@@ -86,8 +86,8 @@ impl Asset {
         }
     }
 
-    /// Parses an amount of `Symbol::MONEY` to smallest units. The text may omit decimals. A bare integer is already in
-    /// smallest units.
+    /// Parses an amount of `Symbol::MONEY` to smallest units. The text may omit decimals. A bare
+    /// integer is already in smallest units.
     pub fn money_units(text: &str) -> Result<u64> {
         if let Ok(units) = text.parse::<u64>() {
             return Ok(units);

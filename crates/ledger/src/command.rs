@@ -67,7 +67,8 @@ impl<'a> SignedCommand<'a> {
         account.signer_of(self.message, &self.signature)
     }
 
-    /// The key in a self-registration. The account may not have it yet, so the command is verified with this key.
+    /// The key in a self-registration. The account may not have it yet, so the command is verified
+    /// with this key.
     pub(crate) fn registered_key(&self) -> Option<PublicKey> {
         let (name, rest) = self.body.split_first_chunk::<8>()?;
         let is_own = self.kind == Kind::RegisterAccount as u16

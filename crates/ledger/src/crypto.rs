@@ -25,8 +25,8 @@ pub(crate) fn sha256(parts: &[&[u8]]) -> Digest {
     hasher.finalize().into()
 }
 
-/// Verifies a signature strictly (RFC 8032 without cofactor), so that nobody can alter a valid signature into a second
-/// valid one.
+/// Verifies a signature strictly (RFC 8032 without cofactor), so that nobody can alter a valid
+/// signature into a second valid one.
 pub(crate) fn is_signed_by(key: &PublicKey, message: &[u8], signature: &SignatureBytes) -> bool {
     VerifyingKey::from_bytes(key).is_ok_and(|key| {
         key.verify_strict(message, &Signature::from_bytes(signature))
@@ -34,7 +34,8 @@ pub(crate) fn is_signed_by(key: &PublicKey, message: &[u8], signature: &Signatur
     })
 }
 
-/// True if the key is a curve point that is not of small order. Signatures for small-order keys can be forged.
+/// True if the key is a curve point that is not of small order. Signatures for small-order keys can
+/// be forged.
 pub(crate) fn is_usable(key: &PublicKey) -> bool {
     VerifyingKey::from_bytes(key).is_ok_and(|key| !key.is_weak())
 }
@@ -60,7 +61,8 @@ pub fn public_key_of(text: &str) -> Result<PublicKey> {
 
 /// The digest by which the outputs of two runs of a chunk are compared (ledger spec K-5).
 ///
-/// It covers the exit code and the BLAKE3 hashes of standard output and of each output file, by path.
+/// It covers the exit code and the BLAKE3 hashes of standard output and of each output file, by
+/// path.
 pub fn output_digest(
     exit_code: i32,
     stdout: &[u8; 32],
@@ -69,7 +71,8 @@ pub fn output_digest(
     sha256(&[b"ZGO1", &pack(&(exit_code, stdout, outputs))])
 }
 
-/// The uuid of a job's copy. `holder` is an account, or a copy number starting at 1 (ledger spec K-4 and K-11).
+/// The uuid of a job's copy. `holder` is an account, or a copy number starting at 1 (ledger spec
+/// K-4 and K-11).
 pub fn copy_id(job: [u8; 16], holder: u64) -> [u8; 16] {
     let digest = sha256(&[b"ZGJ1", &halves_of(job), &holder.to_le_bytes()]);
     *digest.first_chunk().expect("a hash has 32 bytes")

@@ -45,8 +45,8 @@ event_values! {
     flag: bool => Self::Flag(flag),
 }
 
-/// Emits an event: `emit!(ledger, "account.roles", account = name, roles = 3)`. As in a struct, `name` is short for
-/// `name = name`.
+/// Emits an event: `emit!(ledger, "account.roles", account = name, roles = 3)`. As in a struct,
+/// `name` is short for `name = name`.
 macro_rules! emit {
     (@value $name:ident) => { $name };
     (@value $name:ident $value:expr) => { $value };

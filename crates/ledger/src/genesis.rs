@@ -16,18 +16,20 @@ pub struct Genesis {
     pub operators: Vec<(Name, PublicKey)>,
     /// Accounts of gateways, which import the images of tasks.
     pub gateways: Vec<(Name, PublicKey)>,
-    /// Name and optional key of the jobs contract. Without a key, only operators can act for a contract.
+    /// Name and optional key of the jobs contract. Without a key, only operators can act for a
+    /// contract.
     pub jobs_contract: (Name, Option<PublicKey>),
     pub registry_contract: (Name, Option<PublicKey>),
     /// True if any key holder may register an account.
     pub is_registration_open: bool,
     pub market: MarketRules,
-    /// Enables reservations from the start. Otherwise an operator can enable them by starting the package
-    /// `workloadmanager`.
+    /// Enables reservations from the start. Otherwise an operator can enable them by starting the
+    /// package `workloadmanager`.
     pub has_reservations: bool,
     /// Deletes a reservation if a node has not provided its workloads when provisioning expires.
     pub cancels_unprovisioned: bool,
-    /// If true, a farmer can sign a reservation only after the customer has paid by a transfer in the ledger.
+    /// If true, a farmer can sign a reservation only after the customer has paid by a transfer in
+    /// the ledger.
     pub needs_payment_proof: bool,
     /// Number of blocks after which metered work is recorded, even if its job is still running.
     pub meter_flush_ticks: u64,
@@ -63,7 +65,8 @@ impl Genesis {
             .filter(|genesis: &Self| genesis.check().is_ok())
     }
 
-    /// Checks that there is an operator, that names and keys are unique, and that no period is zero.
+    /// Checks that there is an operator, that names and keys are unique, and that no period is
+    /// zero.
     pub fn check(&self) -> Result<()> {
         let MarketRules {
             ack_blocks,

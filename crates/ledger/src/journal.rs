@@ -1,10 +1,11 @@
 //! Replays a journal to audit it.
 //!
-//! A ledger depends only on its inputs. A replay applies all records again, verifies their signatures, and compares the
-//! hash after each one. The hash differs if any record was changed, added or left out.
+//! A ledger depends only on its inputs. A replay applies all records again, verifies their
+//! signatures, and compares the hash after each one. The hash differs if any record was changed,
+//! added or left out.
 //!
-//! Rules change between releases. So an `Audit` checks the hashes of all records, but insists on the replay only from the
-//! last change of the rules.
+//! Rules change between releases. So an `Audit` checks the hashes of all records, but insists on
+//! the replay only from the last change of the rules.
 
 pub use crate::record::{JournalRecord, LedgerInput};
 
@@ -160,7 +161,8 @@ impl Audit {
         Ok(())
     }
 
-    /// The ledger after the last record, if the records since the last change of the rules follow these rules.
+    /// The ledger after the last record, if the records since the last change of the rules follow
+    /// these rules.
     pub fn ledger(self) -> Result<Option<Ledger>, JournalError> {
         self.failure.map_or(Ok(self.replay.ledger), Err)
     }

@@ -1,7 +1,7 @@
 //! The table of actions: number, name, arguments and results of each.
 //!
-//! Numbers and names are those of the ledger spec. The contracts read packed arguments by position and do not use the
-//! names. Clients, gateways and the documentation are derived from this table.
+//! Numbers and names are those of the ledger spec. The contracts read packed arguments by position
+//! and do not use the names. Clients, gateways and the documentation are derived from this table.
 
 use serde_json::{Map, Value};
 
@@ -176,7 +176,8 @@ kinds! {
 }
 
 impl Kind {
-    /// Number of arguments that the specification has. A body may end before those that were appended later.
+    /// Number of arguments that the specification has. A body may end before those that were
+    /// appended later.
     pub(crate) fn first_arguments(self) -> usize {
         let with_one = [
             Self::DeleteWorker,

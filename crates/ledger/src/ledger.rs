@@ -1,6 +1,7 @@
 //! The state of a ledger: its tables, its clock, and the events and records of its changes.
 //!
-//! The contracts in `contract/` change the state, and `apply.rs` dispatches each input to its contract.
+//! The contracts in `contract/` change the state, and `apply.rs` dispatches each input to its
+//! contract.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -203,8 +204,8 @@ impl Ledger {
         self.block_us / 1_000_000
     }
 
-    /// True if nothing waits for a block until this time, in seconds since 1970. Blocks can then be rare. An offer
-    /// waits for blocks while the ledger and `is_up` disagree about its node.
+    /// True if nothing waits for a block until this time, in seconds since 1970. Blocks can then be
+    /// rare. An offer waits for blocks while the ledger and `is_up` disagree about its node.
     pub fn is_idle_until(&self, epoch: u64, is_up: impl Fn(NodeUuid) -> bool) -> bool {
         let are_offers_current = self
             .market
@@ -261,8 +262,8 @@ impl Ledger {
 
     /// The seed for drawing testers.
     ///
-    /// The seed includes the leader's time stamp. The block hash is not enough: a client knows it before signing, and
-    /// could try nonces until it gets the testers it wants.
+    /// The seed includes the leader's time stamp. The block hash is not enough: a client knows it
+    /// before signing, and could try nonces until it gets the testers it wants.
     pub(crate) fn chance(&self) -> Digest {
         sha256(&[&self.block_hash(), &self.epoch_us.to_le_bytes()])
     }

@@ -1,17 +1,22 @@
 //! Accounts, money and contracts as a pure state machine, which all masters replicate.
 //!
-//! `Ledger::apply` takes a signed command and makes all of its changes or none. There are no clocks, no randomness and no
-//! floating-point arithmetic, so everybody who applies the same inputs has the same balances. Amounts that would overflow are
-//! rejected. Comments cite the rules as "ledger spec"; they are in doc/ledger-rules.md.
+//! `Ledger::apply` takes a signed command and makes all of its changes or none. There are no
+//! clocks, no randomness and no floating-point arithmetic, so everybody who applies the same inputs
+//! has the same balances. Amounts that would overflow are rejected. Comments cite the rules as
+//! "ledger spec"; they are in doc/ledger-rules.md.
 //!
 //! Terms used throughout:
 //!
-//! - A *block* is the period between two ticks, which come from the masters' log. The *height* counts the blocks.
+//! - A *block* is the period between two ticks, which come from the masters' log. The *height*
+//!   counts the blocks.
 //! - The *epoch* is the ledger's time, in seconds since 1970.
 //! - A *tid* is the number of an account.
-//! - A uuid in *text order* has its bytes in the order in which it is written, unlike its packed form.
-//! - A *protocol* is a fund that pays workers and *dispatchers* (load balancers) for a researcher's jobs.
-//! - An *offer* says whom a node serves and at which price. Orders call the node's owner its *farmer*.
+//! - A uuid in *text order* has its bytes in the order in which it is written, unlike its packed
+//!   form.
+//! - A *protocol* is a fund that pays workers and *dispatchers* (load balancers) for a researcher's
+//!   jobs.
+//! - An *offer* says whom a node serves and at which price. Orders call the node's owner its
+//!   *farmer*.
 //! - A *lease* is a node that an agreement or a reservation holds and pays for by time.
 //!
 //! The files form layers. Each uses only those below it:

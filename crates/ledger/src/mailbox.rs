@@ -1,11 +1,13 @@
-//! Letters between clients and workers that know each other's key, but not each other's address (ledger spec §4.8).
+//! Letters between clients and workers that know each other's key, but not each other's address
+//! (ledger spec §4.8).
 //!
-//! Letters are not part of the ledger. Only the leader keeps them, in memory, so they are lost if it fails. A sender
-//! that gets no answer sends its letter again.
+//! Letters are not part of the ledger. Only the leader keeps them, in memory, so they are lost if
+//! it fails. A sender that gets no answer sends its letter again.
 //!
-//! A letter is sent like a command, as `ZGM1 ‖ cluster ‖ from ‖ to ‖ topic ‖ ttl ‖ payload ‖ signature`. The signature
-//! covers the preceding fields, with the payload replaced by its SHA-256. The SHA-256 of these signed bytes is the
-//! letter's id.
+//! A letter is sent like a command, as
+//! `ZGM1 ‖ cluster ‖ from ‖ to ‖ topic ‖ ttl ‖ payload ‖ signature`. The signature covers the
+//! preceding fields, with the payload replaced by its SHA-256. The SHA-256 of these signed bytes is
+//! the letter's id.
 
 use std::collections::BTreeMap;
 
@@ -56,7 +58,8 @@ impl Mailbox {
         bytes.starts_with(&MAGIC)
     }
 
-    /// Keeps a letter and replies with its id. Sending it again has no effect and gets the same reply.
+    /// Keeps a letter and replies with its id. Sending it again has no effect and gets the same
+    /// reply.
     pub fn post(&mut self, ledger: &Ledger, bytes: &[u8]) -> Reply {
         ledger.reply(self.keep(ledger, bytes).map(|id| id.to_vec()))
     }
@@ -225,7 +228,8 @@ impl Draft<'_> {
     }
 }
 
-/// The X25519 key with which a payload is sealed for an account. `None` = `key` is not a point on the curve.
+/// The X25519 key with which a payload is sealed for an account. `None` = `key` is not a point on
+/// the curve.
 pub fn sealing_key(key: &PublicKey) -> Option<[u8; 32]> {
     VerifyingKey::from_bytes(key)
         .ok()

@@ -29,8 +29,9 @@ const LENGTH_MAX: usize = 13;
 pub struct Name(pub u64);
 
 impl Name {
-    /// The id of a cluster's account in the ledger's formats: its user name if that can be packed, otherwise `u.` and ten
-    /// characters of the name's hash. The masters refuse a new account whose id is taken. Empty for the operators.
+    /// The id of a cluster's account in the ledger's formats: its user name if that can be packed,
+    /// otherwise `u.` and ten characters of the name's hash. The masters refuse a new account whose
+    /// id is taken. Empty for the operators.
     pub fn of(account: AccountId) -> Self {
         let Some(name) = account.name() else {
             return Self::default();

@@ -26,7 +26,8 @@ impl Rate {
         Ok(Self(hourly))
     }
 
-    /// A price in smallest units of the market's token. One above the largest amount becomes that amount.
+    /// A price in smallest units of the market's token. One above the largest amount becomes that
+    /// amount.
     pub(crate) fn of_money(units: u128) -> Self {
         Self(Asset::money(units.min(AMOUNT_MAX as u128) as u64))
     }
@@ -45,7 +46,8 @@ impl Rate {
         Due(self.0.amount as u128 * u128::from(time))
     }
 
-    /// The smallest units that pay for `time` microseconds, rounded up. `None` if no account can have so many.
+    /// The smallest units that pay for `time` microseconds, rounded up. `None` if no account can
+    /// have so many.
     pub(crate) fn cost(self, time: u128) -> Option<u64> {
         let units = (self.0.amount as u128).checked_mul(time)?.div_ceil(HOUR_US);
         (units <= AMOUNT_MAX as u128).then_some(units as u64)
@@ -79,8 +81,8 @@ impl FromStr for Rate {
     }
 }
 
-/// An earned amount, including fractions of a token's smallest unit. It is stored as smallest units multiplied by the
-/// number of microseconds in an hour, so that no rounding is needed.
+/// An earned amount, including fractions of a token's smallest unit. It is stored as smallest units
+/// multiplied by the number of microseconds in an hour, so that no rounding is needed.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, BorshSerialize, BorshDeserialize,
 )]

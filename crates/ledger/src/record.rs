@@ -50,12 +50,13 @@ pub enum LedgerInput<'a> {
     /// A project of this name was created.
     ProjectOpened(Name),
     TaskRun(RedactedRun),
-    /// The masters switch to other rules. Has the encoded ledger before this input, without its private parts.
+    /// The masters switch to other rules. Has the encoded ledger before this input, without its
+    /// private parts.
     RulesChanged(Cow<'a, [u8]>),
 }
 
-/// A command that runs a task, as the journal has it. The journal is public, and the command line and the parameters of
-/// a run are not. So they are left out, and with them the signature.
+/// A command that runs a task, as the journal has it. The journal is public, and the command line
+/// and the parameters of a run are not. So they are left out, and with them the signature.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub struct RedactedRun {
     pub account: Name,
@@ -76,7 +77,8 @@ pub struct JournalRecord<'a> {
     /// Time at which the input was applied, in microseconds since 1970.
     pub epoch_us: u64,
     pub input: LedgerInput<'a>,
-    /// Hash of the reply and the events. With it, the chain can be checked without the rules that caused them.
+    /// Hash of the reply and the events. With it, the chain can be checked without the rules that
+    /// caused them.
     pub effects: Digest,
     pub hash: Digest,
 }

@@ -1,6 +1,7 @@
 //! The reply to a command.
 //!
-//! Replies are part of the ledger's hash, except for the messages of rejections: these may be reworded.
+//! Replies are part of the ledger's hash, except for the messages of rejections: these may be
+//! reworded.
 
 use std::borrow::Cow;
 
@@ -8,7 +9,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::packed::pack;
 
-/// Maximum bytes of a message. Messages may quote the command, and are kept with the account's last replies.
+/// Maximum bytes of a message. Messages may quote the command, and are kept with the account's last
+/// replies.
 const MESSAGE_MAX: usize = 256;
 
 /// A result whose error type defaults to `Rejection`.
@@ -75,7 +77,8 @@ pub struct Reply {
     pub outcome: Result<Vec<u8>, Rejection>,
 }
 
-/// The fields of an encoded reply: `is_rejected`, `is_replayed`, height, epoch, seq, code, message and result.
+/// The fields of an encoded reply: `is_rejected`, `is_replayed`, height, epoch, seq, code, message
+/// and result.
 type PackedReply = (bool, bool, u64, u64, u64, String, String, Vec<u8>);
 
 impl Reply {

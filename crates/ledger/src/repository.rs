@@ -4,7 +4,8 @@ use crate::Result;
 use crate::reply::{ensure, require};
 use crate::text::from_uuid;
 
-/// Checks an image reference and completes it: `latest` is the tag if it has neither tag nor digest.
+/// Checks an image reference and completes it: `latest` is the tag if it has neither tag nor
+/// digest.
 ///
 /// A reference of the form `file:UUID` names a stored file: an image archive or a program.
 pub fn whole_repository(text: &str) -> Result<String> {

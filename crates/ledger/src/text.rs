@@ -1,4 +1,5 @@
-//! Text encodings of bytes. Each value has exactly one encoding, except that uuids are parsed in either case.
+//! Text encodings of bytes. Each value has exactly one encoding, except that uuids are parsed in
+//! either case.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

@@ -1,7 +1,8 @@
 //! Reads the ledger by path, as JSON: single rows, and lists in pages (ledger spec §1.8).
 //!
-//! A page starts after a key, not at a position, so no row is skipped or repeated when others are added or deleted between two
-//! requests. A key of two parts is written with a `-`, such as `bob-alice`.
+//! A page starts after a key, not at a position, so no row is skipped or repeated when others are
+//! added or deleted between two requests. A key of two parts is written with a `-`, such as
+//! `bob-alice`.
 
 mod accounts;
 mod earnings;
@@ -235,7 +236,8 @@ impl ViewPage {
         let mut last = None;
         for (key, row) in rows {
             size += row.to_string().len();
-            // Include the first row even if it exceeds the size limit, so that paging makes progress.
+            // Include the first row even if it exceeds the size limit, so that paging makes
+            // progress.
             if body.len() == self.limit || size > PAGE_SIZE_MAX && !body.is_empty() {
                 return View {
                     body: body.into(),

@@ -1,6 +1,7 @@
 //! Enums whose variants have names for use in views and commands.
 
-/// Declares an enum with a name for each variant. Variants are stored by position, so their order must not change.
+/// Declares an enum with a name for each variant. Variants are stored by position, so their order
+/// must not change.
 macro_rules! worded {
     ($(#[$attribute:meta])* $name:ident { $($(#[$of_value:meta])* $value:ident = $word:literal),+ $(,)? }) => {
         $(#[$attribute])*

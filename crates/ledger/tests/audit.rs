@@ -4,7 +4,8 @@ use crate::support::*;
 use ledger::journal::{Audit, JournalError, JournalRecord};
 use ledger::{Kind, Ledger};
 
-/// The first record, then one that these rules would not have written: the height of its ledger jumps.
+/// The first record, then one that these rules would not have written: the height of its ledger
+/// jumps.
 fn under_other_rules() -> (Ledger, Vec<u8>) {
     let (ledger, mut journal) = Ledger::new(&genesis(), NOW);
     let mut ahead = ledger.clone();

@@ -1,5 +1,5 @@
-//! Buyers, sellers and testers do at random whatever the market lets them do. A count that is kept here, apart from the
-//! ledger, says what each must have been paid.
+//! Buyers, sellers and testers do at random whatever the market lets them do. A count that is kept
+//! here, apart from the ledger, says what each must have been paid.
 
 use std::collections::BTreeMap;
 

@@ -279,8 +279,9 @@ fn journal_and_snapshot_formats_are_stable() {
         world.submit("alice", Kind::Transfer, pay("12.345 ZIG")),
         Err("symbol_mismatch")
     );
-    // If these hashes change, existing journals fail their audit and snapshots cannot be loaded after an upgrade. The
-    // only harmless cause is a reworded rejection message: the snapshot contains its text.
+    // If these hashes change, existing journals fail their audit and snapshots cannot be loaded
+    // after an upgrade. The only harmless cause is a reworded rejection message: the snapshot
+    // contains its text.
     let hash = "b690865a6dd1644e7ee0bf9cd8965191757a701ee6c264f81b0bc2236dc74e74";
     let snapshot = "6c2079465ebf32d5feecd4b0a42983a7e32c961ecf1c0c6fb42015345cd669cb";
     let encoded = sha2::Sha256::digest(world.ledger.encode());

@@ -1,4 +1,5 @@
-//! Checks that doc/contracts.md lists every item of the specification, and that the tests it names exist.
+//! Checks that doc/contracts.md lists every item of the specification, and that the tests it names
+//! exist.
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
@@ -61,7 +62,8 @@ fn every_id_has_a_row_and_every_row_a_test() {
     }
 }
 
-/// Each test file must cite the examples of the specification that it covers, so that readers can look them up.
+/// Each test file must cite the examples of the specification that it covers, so that readers can
+/// look them up.
 #[test]
 fn tests_cite_the_examples_that_they_show() {
     let page = read("doc/contracts.md");

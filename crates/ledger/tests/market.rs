@@ -80,7 +80,8 @@ fn refused(value: u64, reason: &str) -> Bought {
     }
 }
 
-/// A market at height 1000 in which bob, carol and dave each offer time, with a price and a maximum agreement length.
+/// A market at height 1000 in which bob, carol and dave each offer time, with a price and a maximum
+/// agreement length.
 fn a_market() -> World {
     let mut world = World::with_money();
     for (n, (worker, price, max_length)) in
@@ -115,7 +116,8 @@ fn attach(address: Address) -> Body {
     Body::default().raw(&address).raw(&[5; 16])
 }
 
-/// Ends the running check. Output 0 is a failure, and workers that are not listed have not answered.
+/// Ends the running check. Output 0 is a failure, and workers that are not listed have not
+/// answered.
 fn check(world: &mut World, address: Address, outputs: &[(&str, u8)]) {
     let result = |output: u8| {
         if output == 0 {

@@ -1,4 +1,5 @@
-//! Compares the encodings with a second implementation, in Python, that was written from the ledger spec alone.
+//! Compares the encodings with a second implementation, in Python, that was written from the ledger
+//! spec alone.
 
 use std::process::Command;
 

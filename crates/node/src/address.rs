@@ -23,8 +23,8 @@ pub(crate) enum Protection {
     Curve,
     /// `ipc://PATH`: by file permissions.
     Path,
-    /// `plain://HOST:PORT`: not encrypted, for peers with a token. To connect, the token is appended to the address as
-    /// `/` and 32 hexadecimal digits.
+    /// `plain://HOST:PORT`: not encrypted, for peers with a token. To connect, the token is
+    /// appended to the address as `/` and 32 hexadecimal digits.
     Token,
 }
 
@@ -121,7 +121,8 @@ impl<'a> HostAddress<'a> {
         self.host.parse().ok()
     }
 
-    /// The host, if it has to be resolved. libzmq refuses the other addresses without a numeric host.
+    /// The host, if it has to be resolved. libzmq refuses the other addresses without a numeric
+    /// host.
     pub(crate) fn name(&self) -> Option<&'a str> {
         let has_port = self
             .rest

@@ -1,9 +1,10 @@
-//! Decides which messages are admitted: they must be well-formed, come from the node that owns the connection, and be
-//! allowed for its role.
+//! Decides which messages are admitted: they must be well-formed, come from the node that owns the
+//! connection, and be allowed for its role.
 //!
-//! ZeroMQ proves only which key a peer has. A key that is bound to a node may send only as that node. A key without a
-//! node is bound to the first node uuid that it uses on a connection, unless that uuid belongs to another key. Such a
-//! key may send only client messages and those of the original protocol (kinds 1 to 4).
+//! ZeroMQ proves only which key a peer has. A key that is bound to a node may send only as that
+//! node. A key without a node is bound to the first node uuid that it uses on a connection, unless
+//! that uuid belongs to another key. Such a key may send only client messages and those of the
+//! original protocol (kinds 1 to 4).
 
 use wire::{ErrorCode, FixedPart, GenericMessage, HEADER_SIZE, JobId, KINDS, Kind, NodeId, Role};
 
@@ -39,8 +40,9 @@ pub struct Refusal {
     pub detail: String,
 }
 
-/// Checks a message with `frame_count` frames, of which `frame` is the first. `bound` is the node that the connection
-/// has used before; `is_bound_elsewhere` returns true if a node belongs to another key.
+/// Checks a message with `frame_count` frames, of which `frame` is the first. `bound` is the node
+/// that the connection has used before; `is_bound_elsewhere` returns true if a node belongs to
+/// another key.
 pub fn admit(
     frame: &[u8],
     frame_count: usize,
@@ -92,8 +94,8 @@ pub fn admit(
                 "node_uuid is zero".into(),
             );
         }
-        // Servers are identified by their expected key and local peers by their socket, so this applies to certificates
-        // only.
+        // Servers are identified by their expected key and local peers by their socket, so this
+        // applies to certificates only.
         None if matches!(grant, Grant::Certificate { .. }) && is_bound_elsewhere(node) => {
             let detail = format!("node_uuid {node} belongs to another key");
             return refuse(ErrorCode::NotAllowed, Some(kind), detail);
@@ -149,8 +151,8 @@ fn permission(grant: Grant, class: PeerClass, kind: Kind) -> Result<(), String> 
     }
 }
 
-/// Builds the `error` that answers a refused message. `None` if the message is an `error` itself, so that two peers
-/// never answer each other's errors in a loop.
+/// Builds the `error` that answers a refused message. `None` if the message is an `error` itself,
+/// so that two peers never answer each other's errors in a loop.
 pub fn answer(refusal: &Refusal, frame: &[u8], sender: NodeId) -> Option<Vec<u8>> {
     // Compares the number, because a malformed message may have no kind.
     if frame.first() == Some(&(wire::Error::KIND as u8)) {

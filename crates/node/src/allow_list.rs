@@ -1,7 +1,9 @@
-//! The keys that an endpoint admits: those that the masters list, and the public certificates `*.key` in a directory.
+//! The keys that an endpoint admits: those that the masters list, and the public certificates
+//! `*.key` in a directory.
 //!
-//! The directory is watched while the endpoint runs. New certificates are accepted at once, removed ones are refused.
-//! The masters' list overrides the certificates, so that a revoked key is refused everywhere.
+//! The directory is watched while the endpoint runs. New certificates are accepted at once, removed
+//! ones are refused. The masters' list overrides the certificates, so that a revoked key is refused
+//! everywhere.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -19,8 +21,8 @@ use crate::clock::Clock;
 
 /// Minimum time between two reads of the directory that are caused by unknown keys.
 const REREAD_INTERVAL: Duration = Duration::from_secs(1);
-/// Resolution of modification times. If the directory changed less than this long ago, a further change may leave its
-/// modification time the same.
+/// Resolution of modification times. If the directory changed less than this long ago, a further
+/// change may leave its modification time the same.
 const STAMP_STEP_NS: i64 = 50_000_000;
 
 #[derive(Debug)]

@@ -1,7 +1,8 @@
 //! The address that a node announces to the cluster.
 //!
-//! Addresses are hints, and keys are identity. A node announces its setting `address`, which may be a host name.
-//! Without one, it finds its address at each start, so it can come back at another one.
+//! Addresses are hints, and keys are identity. A node announces its setting `address`, which may be
+//! a host name. Without one, it finds its address at each start, so it can come back at another
+//! one.
 
 use std::cell::OnceCell;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -75,7 +76,8 @@ pub(crate) fn is_loopback(endpoint: &str) -> bool {
     HostAddress::split(endpoint).is_none_or(is_own)
 }
 
-/// The address from which this machine reaches a master, else that of its default route, else its first one.
+/// The address from which this machine reaches a master, else that of its default route, else its
+/// first one.
 fn own_address(masters: &[&str]) -> IpAddr {
     let masters = || {
         masters
@@ -114,7 +116,8 @@ fn source_towards(target: IpAddr) -> Option<IpAddr> {
 /// The first IPv4 address of this machine that is not a loopback address.
 fn first_interface() -> Option<IpAddr> {
     let mut list = std::ptr::null_mut();
-    // SAFETY: the list is read only between the two calls. An address of the family `AF_INET` is a `sockaddr_in`.
+    // SAFETY: the list is read only between the two calls. An address of the family `AF_INET` is a
+    // `sockaddr_in`.
     unsafe {
         if libc::getifaddrs(&raw mut list) != 0 {
             return None;

@@ -1,8 +1,9 @@
 //! Wakes a poll loop from any thread.
 //!
-//! A thread first pushes an item to a channel and then rings the bell. The loop first clears the bell and then drains
-//! its channels, so it misses no item. An atomic records whether the loop is awake or asleep, and whether the bell has
-//! rung since the loop last checked. Only a ring during sleep needs a system call.
+//! A thread first pushes an item to a channel and then rings the bell. The loop first clears the
+//! bell and then drains its channels, so it misses no item. An atomic records whether the loop is
+//! awake or asleep, and whether the bell has rung since the loop last checked. Only a ring during
+//! sleep needs a system call.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -38,7 +39,8 @@ impl Bell {
         self.0.ring();
     }
 
-    /// To be called before the loop sleeps. False = the bell was rung since the last check, so the loop must not sleep.
+    /// To be called before the loop sleeps. False = the bell was rung since the last check, so the
+    /// loop must not sleep.
     pub(crate) fn begin_sleep(&self) -> bool {
         self.0
             .state
@@ -46,8 +48,9 @@ impl Bell {
             .is_ok()
     }
 
-    /// To be called after the loop slept, before it drains its channels. `is_readable` is the result of polling `fd`;
-    /// it cannot be derived from the state, because a ring changes the state before it writes to the eventfd.
+    /// To be called after the loop slept, before it drains its channels. `is_readable` is the
+    /// result of polling `fd`; it cannot be derived from the state, because a ring changes the
+    /// state before it writes to the eventfd.
     pub(crate) fn end_sleep(&self, is_readable: bool) {
         self.0.state.store(AWAKE, Ordering::SeqCst);
         if is_readable {
@@ -66,7 +69,8 @@ impl BellState {
     /// Uses only atomics and write(2), so signal handlers may call it.
     pub(crate) fn ring(&self) {
         if self.state.swap(RUNG, Ordering::SeqCst) == ASLEEP {
-            // This fails only if the eventfd's counter is at its maximum, and then it is readable anyway.
+            // This fails only if the eventfd's counter is at its maximum, and then it is readable
+            // anyway.
             let _ = rustix::io::write(&self.eventfd, &1u64.to_ne_bytes());
         }
     }

@@ -1,9 +1,9 @@
 //! ZeroMQ certificate files in the format of CZMQ's zcert and pyzmq's `zmq.auth`.
 //!
-//! The format is ZPL: section names at the margin, indented lines `name = value` below them, comments after `#`. The
-//! public file `x.key` has the sections `metadata` and `curve`, with the public key in Z85. The secret file
-//! `x.key_secret` also has the secret key. Our metadata are `role` (what the holder may do), `node` (its uuid) and
-//! `name` (for people).
+//! The format is ZPL: section names at the margin, indented lines `name = value` below them,
+//! comments after `#`. The public file `x.key` has the sections `metadata` and `curve`, with the
+//! public key in Z85. The secret file `x.key_secret` also has the secret key. Our metadata are
+//! `role` (what the holder may do), `node` (its uuid) and `name` (for people).
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, c_char, c_int};
@@ -47,7 +47,8 @@ pub enum CertificateError {
 }
 
 impl Certificate {
-    /// Generates a key pair without metadata. Panics if libzmq has no CURVE; `Endpoint::open` reports that as an error.
+    /// Generates a key pair without metadata. Panics if libzmq has no CURVE; `Endpoint::open`
+    /// reports that as an error.
     #[expect(
         clippy::new_without_default,
         reason = "each call gives another key, unlike a default"
@@ -94,7 +95,8 @@ impl Certificate {
         }
     }
 
-    /// Role of the holder. `None` = the holder may send only the messages of the original protocol (kinds 1 to 4).
+    /// Role of the holder. `None` = the holder may send only the messages of the original protocol
+    /// (kinds 1 to 4).
     pub fn role(&self) -> Option<Role> {
         self.metadata
             .get("role")
@@ -283,7 +285,8 @@ fn key(name: &str, value: &str) -> Result<[u8; 32], String> {
 mod tests {
     use super::*;
 
-    // As `zmq.auth.create_certificates(dir, "worker", {"role": "worker", ...})` writes it: metadata without quotes.
+    // As `zmq.auth.create_certificates(dir, "worker", {"role": "worker", ...})` writes it: metadata
+    // without quotes.
     const PYZMQ_SECRET: &str = r#"#   ****  Generated on 2024-05-01 12:00:00.123456 by pyzmq  ****
 #   ZeroMQ CURVE **Secret** Certificate
 #   DO NOT PROVIDE THIS FILE TO OTHER USERS nor change its permissions.

@@ -1,7 +1,8 @@
 //! Channels between the owner, which is the thread that runs a core, and its helper threads.
 //!
-//! The owner never blocks on a channel; helpers may. A helper pushes its item, then wakes the owner through its `Bell`.
-//! A channel to helpers can be `unbounded` if the core limits the number of items.
+//! The owner never blocks on a channel; helpers may. A helper pushes its item, then wakes the owner
+//! through its `Bell`. A channel to helpers can be `unbounded` if the core limits the number of
+//! items.
 
 pub use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, TrySendError, unbounded};
 use crossbeam::channel::{SendError, TryRecvError, bounded};
@@ -20,7 +21,8 @@ pub fn to_owner<T>(items_max: usize, bell: &Bell) -> (Outbox<T>, Inbox<T>) {
     )
 }
 
-/// Creates a channel from the owner to helpers with room for `items_max` items. Helpers block on the receiver.
+/// Creates a channel from the owner to helpers with room for `items_max` items. Helpers block on
+/// the receiver.
 pub fn to_helper<T>(items_max: usize) -> (Orders<T>, Receiver<T>) {
     let (tx, rx) = bounded(items_max);
     (Orders { tx }, rx)
@@ -43,7 +45,8 @@ impl<T> Clone for Outbox<T> {
 }
 
 impl<T> Outbox<T> {
-    /// Blocks until there is room. An error means that the owner is gone and the helper should stop.
+    /// Blocks until there is room. An error means that the owner is gone and the helper should
+    /// stop.
     pub fn send(&self, item: T) -> Result<(), SendError<T>> {
         let sent = self.tx.send(item);
         self.bell.ring();
@@ -64,7 +67,8 @@ pub struct Inbox<T> {
 }
 
 impl<T> Inbox<T> {
-    /// Returns the next item. The error distinguishes an empty channel from one whose senders are all gone.
+    /// Returns the next item. The error distinguishes an empty channel from one whose senders are
+    /// all gone.
     pub fn try_recv(&self) -> Result<T, TryRecvError> {
         self.rx.try_recv()
     }
@@ -77,7 +81,8 @@ pub struct Orders<T> {
 }
 
 impl<T> Orders<T> {
-    /// Returns the item in the error if the channel is full; the owner then keeps it in its own bounded queue.
+    /// Returns the item in the error if the channel is full; the owner then keeps it in its own
+    /// bounded queue.
     pub fn try_send(&self, item: T) -> Result<(), TrySendError<T>> {
         self.tx.try_send(item)
     }

@@ -4,7 +4,8 @@ use wire::{Instant, WallTime};
 
 use crate::quantity::parse_wait_ms;
 
-/// Reads the clocks of the machine. A shell does this once per turn and passes the time to its core.
+/// Reads the clocks of the machine. A shell does this once per turn and passes the time to its
+/// core.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock;
 

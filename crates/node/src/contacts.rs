@@ -1,8 +1,9 @@
-//! The file `CONTACTS` in a data directory: the masters of the cluster and the keys that may connect, as of the last
-//! registration. With it, a process can restart while no master answers, and can find masters that are not in its
-//! settings.
+//! The file `CONTACTS` in a data directory: the masters of the cluster and the keys that may
+//! connect, as of the last registration. With it, a process can restart while no master answers,
+//! and can find masters that are not in its settings.
 //!
-//! Each line is `generation NUMBER`, `master ENDPOINT KEY` or `key KEY ROLE NODE ACCOUNT`, with `-` for a revoked key's role.
+//! Each line is `generation NUMBER`, `master ENDPOINT KEY` or `key KEY ROLE NODE ACCOUNT`, with `-`
+//! for a revoked key's role.
 
 use std::fmt::Write;
 use std::io::ErrorKind;
@@ -35,7 +36,8 @@ pub(crate) fn save(dir: &Path, contacts: &Contacts) -> io::Result<()> {
     replace_file(&dir.join(FILE), text.as_bytes(), 0o600)
 }
 
-/// Reads the file. Nothing is lost if it is missing or damaged: the masters send its contents again.
+/// Reads the file. Nothing is lost if it is missing or damaged: the masters send its contents
+/// again.
 pub(crate) fn load(dir: &Path) -> Contacts {
     let text = match fs::read_to_string(dir.join(FILE)) {
         Ok(text) => text,
@@ -63,8 +65,8 @@ pub(crate) fn load(dir: &Path) -> Contacts {
     }
 }
 
-/// Gives the node in `dir` a new address of a master. Returns false if it does not know that master. A node that runs
-/// notices this when it has no leader.
+/// Gives the node in `dir` a new address of a master. Returns false if it does not know that
+/// master. A node that runs notices this when it has no leader.
 pub fn move_master(dir: &Path, moved: &MasterAddress) -> io::Result<bool> {
     let mut contacts = load(dir);
     let Some(known) = contacts

@@ -1,7 +1,8 @@
-//! The ZeroMQ context that all endpoints of a process share, with the thread that authenticates CURVE connections.
+//! The ZeroMQ context that all endpoints of a process share, with the thread that authenticates
+//! CURVE connections.
 //!
-//! It is created with the first endpoint and dropped with the last one. Dropping it waits until the sockets have
-//! delivered their messages, at most for their linger time.
+//! It is created with the first endpoint and dropped with the last one. Dropping it waits until the
+//! sockets have delivered their messages, at most for their linger time.
 
 use std::fs::File;
 use std::io::Write;
@@ -69,7 +70,8 @@ impl SharedContext {
                 let _guard = AbortOnPanic;
                 let stop_requested = OwnedFd::from(stop_requested);
                 if let Err(error) = zap::serve(&socket, &stop_requested, &zap_domains) {
-                    // Without it no further connection can be authenticated, so the process must restart.
+                    // Without it no further connection can be authenticated, so the process must
+                    // restart.
                     tracing::error!(%error, "the ZAP handler failed");
                     std::process::abort();
                 }
@@ -109,7 +111,8 @@ impl Drop for AbortOnPanic {
     }
 }
 
-/// Raises the limit of open files as far as allowed, because libzmq aborts the process when it runs out of descriptors.
+/// Raises the limit of open files as far as allowed, because libzmq aborts the process when it runs
+/// out of descriptors.
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(

@@ -10,7 +10,8 @@
 //! certificates/     a founding master: the public certificates of the first nodes and operators
 //! ```
 //!
-//! A gateway is a client, so it has the files of a client's cluster directory instead of `own.key_secret`.
+//! A gateway is a client, so it has the files of a client's cluster directory instead of
+//! `own.key_secret`.
 
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -43,7 +44,8 @@ impl ProcessDir {
         self.settings().exists()
     }
 
-    /// Loads the certificate of the process. If there is none, creates the directory and one with a new node id.
+    /// Loads the certificate of the process. If there is none, creates the directory and one with a
+    /// new node id.
     pub fn certificate(&self, role: Role, name: &str) -> Result<Certificate, JoinError> {
         let path = self.0.join(certificate_name(role));
         if !path.exists() && !self.is_complete() {
@@ -75,7 +77,8 @@ impl ProcessDir {
     pub(crate) fn check_unused(&self, role: Role) -> Result<(), JoinError> {
         let own = certificate_name(role);
         let first = own.split_once('/').map_or(own, |(folder, _)| folder);
-        // The root of a volume has lost+found, and the name of a half-written file begins with its final name.
+        // The root of a volume has lost+found, and the name of a half-written file begins with its
+        // final name.
         let is_foreign = |name: &str| name != "lost+found" && !name.starts_with(first);
         let mut entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
         if !self.0.join(own).exists()
@@ -114,7 +117,8 @@ impl ProcessDir {
         self.write(FOUNDERS, if lines.is_empty() { "joined\n" } else { &lines })
     }
 
-    /// Completes the directory of a gateway. `account_key` is the secret key of the gateways' account in the ledger.
+    /// Completes the directory of a gateway. `account_key` is the secret key of the gateways'
+    /// account in the ledger.
     pub fn write_gateway(
         &self,
         masters: &[Server],
@@ -184,8 +188,8 @@ pub fn state_dir() -> PathBuf {
         .join("ziggurat")
 }
 
-/// The default directory of a role, or of a `server`. For non-root users it includes the host name, because several
-/// machines may share a home directory.
+/// The default directory of a role, or of a `server`. For non-root users it includes the host name,
+/// because several machines may share a home directory.
 pub fn default_dir(kind: &str) -> PathBuf {
     let is_root = rustix::process::geteuid().is_root();
     state_dir().join(if is_root {

@@ -1,8 +1,10 @@
-//! Free disk space, how much of it each role leaves free, whether a disk is stalled, and how files are replaced.
+//! Free disk space, how much of it each role leaves free, whether a disk is stalled, and how files
+//! are replaced.
 //!
-//! Roles on the same disk stop in a fixed order as it fills up: first `zg dev` does not start, then storage refuses
-//! input files, then workers end the chunks that fill the disk, and last masters refuse new jobs. This leaves room for
-//! the operations that end jobs and so free space, such as recording results and cancellations.
+//! Roles on the same disk stop in a fixed order as it fills up: first `zg dev` does not start, then
+//! storage refuses input files, then workers end the chunks that fill the disk, and last masters
+//! refuse new jobs. This leaves room for the operations that end jobs and so free space, such as
+//! recording results and cancellations.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -17,13 +19,14 @@ use crate::Clock;
 
 /// Default for the free bytes that a master needs to accept new jobs and files.
 pub const MASTER_FREE_BYTES_MIN: u64 = 64 << 20;
-/// Default for the free bytes that a worker needs to start chunks. With less, it ends chunks that fill the disk.
+/// Default for the free bytes that a worker needs to start chunks. With less, it ends chunks that
+/// fill the disk.
 pub const WORKER_FREE_BYTES_MIN: u64 = 2 * MASTER_FREE_BYTES_MIN;
 /// Free bytes that storage keeps when it accepts an input file.
 pub const STORAGE_FREE_BYTES_MIN: u64 = WORKER_FREE_BYTES_MIN + (8 << 20);
 
-/// Bytes that users other than root can still write in the file system of `path`. Returns `u64::MAX` if the free space
-/// is unknown; a full disk then shows up as a failed write.
+/// Bytes that users other than root can still write in the file system of `path`. Returns
+/// `u64::MAX` if the free space is unknown; a full disk then shows up as a failed write.
 pub fn free_bytes(path: &Path) -> u64 {
     rustix::fs::statvfs(path).map_or(u64::MAX, |statvfs| {
         statvfs.f_bavail.saturating_mul(statvfs.f_frsize)
@@ -119,7 +122,8 @@ pub(crate) fn parent(path: &Path) -> &Path {
         .unwrap_or(Path::new("."))
 }
 
-/// Writes to `path` at intervals, and records since when writes are slow. Returns when `shared` has no owner left.
+/// Writes to `path` at intervals, and records since when writes are slow. Returns when `shared` has
+/// no owner left.
 fn probe(path: &Path, shared: &Weak<AtomicU64>, clock: Clock) {
     while let Some(slow_since) = shared.upgrade() {
         let start = clock.now();

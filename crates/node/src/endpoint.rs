@@ -1,9 +1,9 @@
 //! The sockets of a process, as one source of admitted messages.
 //!
-//! An endpoint has a ROUTER socket for each address that it binds, and a DEALER socket for each address that it
-//! connects to. Its users see only peers: each connection has a number and an identity. Only `wait` blocks. ZeroMQ may
-//! lose messages when a connection breaks; every other loss is reported as an error. Roles therefore acknowledge and
-//! repeat all important messages.
+//! An endpoint has a ROUTER socket for each address that it binds, and a DEALER socket for each
+//! address that it connects to. Its users see only peers: each connection has a number and an
+//! identity. Only `wait` blocks. ZeroMQ may lose messages when a connection breaks; every other
+//! loss is reported as an error. Roles therefore acknowledge and repeat all important messages.
 
 mod dealer;
 mod membership;
@@ -46,7 +46,8 @@ const INBOUND_PEERS_MAX: usize = 65_536;
 const BATCH_MAX: usize = 64;
 /// All queues together may hold this many times `queue_bytes_max`.
 const QUEUES_FULL_MAX: usize = 8;
-/// A ROUTER socket does not report when it can send to a certain peer again, so sending is retried at this interval.
+/// A ROUTER socket does not report when it can send to a certain peer again, so sending is retried
+/// at this interval.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval at which the certificate directory is checked for removed keys.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,7 +66,8 @@ pub struct EndpointConfig {
     pub token_check: Option<TokenCheck>,
     /// Maximum number of bytes queued for one peer; `send` then fails with `Full`.
     pub queue_bytes_max: usize,
-    /// True if revoked keys may connect, so that their holders learn that they were removed. Nothing else is answered.
+    /// True if revoked keys may connect, so that their holders learn that they were removed.
+    /// Nothing else is answered.
     pub answers_revoked: bool,
 }
 
@@ -91,7 +93,8 @@ impl EndpointConfig {
 /// An address to bind.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Bind {
-    /// `tcp://host:port`, `plain://host:port` or `ipc://path`. With port `*` or 0 the system chooses one.
+    /// `tcp://host:port`, `plain://host:port` or `ipc://path`. With port `*` or 0 the system
+    /// chooses one.
     pub address: String,
     pub class: PeerClass,
 }
@@ -148,7 +151,8 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Binds all addresses of `config`. Peers can connect from now on; `drain` returns their messages.
+    /// Binds all addresses of `config`. Peers can connect from now on; `drain` returns their
+    /// messages.
     pub fn open(config: EndpointConfig) -> Result<Endpoint, EndpointError> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
 
@@ -321,8 +325,8 @@ impl Endpoint {
         self.allow_list.certified()
     }
 
-    /// Closes a connection and drops its queued messages. Numbers are not reused: an inbound peer that sends again gets
-    /// a new one.
+    /// Closes a connection and drops its queued messages. Numbers are not reused: an inbound peer
+    /// that sends again gets a new one.
     pub fn disconnect(&mut self, peer: PeerId) {
         self.dealers.remove(&peer);
         self.inbound.remove(peer);
@@ -343,8 +347,9 @@ impl Endpoint {
             .is_some_and(|dealer| dealer.is_connected)
     }
 
-    /// The outgoing TCP connections that are transferring a large message. A peer behind a slow link appears silent
-    /// until the message is complete, but is not lost. Call this after each `wait`.
+    /// The outgoing TCP connections that are transferring a large message. A peer behind a slow
+    /// link appears silent until the message is complete, but is not lost. Call this after each
+    /// `wait`.
     pub fn moving(&mut self) -> Vec<PeerId> {
         let now = self.clock.now();
         let dealers = self.dealers.iter_mut();
@@ -403,7 +408,8 @@ impl Endpoint {
         self.mark_readable();
     }
 
-    /// Sleeps until a descriptor in `polled` is readable, the timeout has passed, or a signal arrives.
+    /// Sleeps until a descriptor in `polled` is readable, the timeout has passed, or a signal
+    /// arrives.
     fn poll(&mut self, timeout_ms: i32) {
         // SAFETY: the pointer and the length are those of a live vector.
         let status = unsafe {
@@ -426,7 +432,8 @@ impl Endpoint {
         }
     }
 
-    /// Passes the results of `poll` to the bell and the sockets, in the order in which `wait_with` listed them.
+    /// Passes the results of `poll` to the bell and the sockets, in the order in which `wait_with`
+    /// listed them.
     fn mark_readable(&mut self) {
         let mut found = self.polled.iter().map(|item| item.revents != 0);
         let mut next = || found.next().unwrap_or(false);
@@ -474,8 +481,9 @@ impl Endpoint {
         timeout.as_micros().div_ceil(1_000).min(TIMEOUT_MAX_MS) as i32
     }
 
-    /// Passes up to `max` whole messages to `each`, and returns how many it passed. Only sockets that `wait` found
-    /// readable are read. Refused messages are answered here and count towards `max`.
+    /// Passes up to `max` whole messages to `each`, and returns how many it passed. Only sockets
+    /// that `wait` found readable are read. Refused messages are answered here and count towards
+    /// `max`.
     pub fn drain(
         &mut self,
         max: usize,
@@ -489,7 +497,8 @@ impl Endpoint {
         self.flush(now);
 
         let mut sockets = self.readable();
-        // Each call starts with another socket, so that the limit does not always affect the same ones.
+        // Each call starts with another socket, so that the limit does not always affect the same
+        // ones.
         let first = self.turn as usize % sockets.len().max(1);
         sockets.rotate_left(first);
 
@@ -564,8 +573,8 @@ impl Endpoint {
         }
     }
 
-    /// Closes the endpoint, but gives libzmq up to `linger` to deliver messages that were already sent. Dropping an
-    /// endpoint does not wait.
+    /// Closes the endpoint, but gives libzmq up to `linger` to deliver messages that were already
+    /// sent. Dropping an endpoint does not wait.
     pub fn close(self, linger: Duration) {
         let linger_ms = i32::try_from(linger.as_millis()).unwrap_or(i32::MAX);
         let sockets = self.routers.iter().map(|router| &router.socket);

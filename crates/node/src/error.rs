@@ -39,12 +39,14 @@ pub enum EndpointError {
 #[error("{0}")]
 pub struct Removed(pub String);
 
-/// A node must forget what it knows and start again. `program::execute` does this, so it needs no supervisor.
+/// A node must forget what it knows and start again. `program::execute` does this, so it needs no
+/// supervisor.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct StartAfresh(pub &'static str);
 
-/// A worker must start the installed program, which may have replaced the one that runs. `program::execute` does this.
+/// A worker must start the installed program, which may have replaced the one that runs.
+/// `program::execute` does this.
 #[derive(Debug, thiserror::Error)]
 #[error("an operator has asked for a restart")]
 pub struct StartInstalled;

@@ -25,8 +25,8 @@ pub struct SharedBytes {
 }
 
 impl Frame {
-    /// A frame with the bytes `range` of `owner`. They are never copied, and `owner` is kept until libzmq has sent
-    /// them. Panics if `range` exceeds the bytes.
+    /// A frame with the bytes `range` of `owner`. They are never copied, and `owner` is kept until
+    /// libzmq has sent them. Panics if `range` exceeds the bytes.
     pub fn shared(owner: Arc<dyn AsRef<[u8]> + Send + Sync>, range: Range<usize>) -> Frame {
         let length = (*owner).as_ref().len();
         assert!(
@@ -122,14 +122,16 @@ impl<T: Into<Frame>, const N: usize> From<[T; N]> for Frames {
     }
 }
 
-/// An owned `zmq_msg_t`. The type in the `zmq` crate loses the message when a send fails, cannot share bytes, and
-/// allocates to read the user id.
+/// An owned `zmq_msg_t`. The type in the `zmq` crate loses the message when a send fails, cannot
+/// share bytes, and allocates to read the user id.
 #[repr(C, align(8))]
 pub struct ZmqMessage(zmq_sys::zmq_msg_t);
 
-// SAFETY: libzmq allows any thread to use a message, one at a time, and counts references to shared data atomically.
+// SAFETY: libzmq allows any thread to use a message, one at a time, and counts references to shared
+// data atomically.
 unsafe impl Send for ZmqMessage {}
-// SAFETY: `&ZmqMessage` only reads the address and length of the data, which only `&mut ZmqMessage` changes.
+// SAFETY: `&ZmqMessage` only reads the address and length of the data, which only `&mut ZmqMessage`
+// changes.
 unsafe impl Sync for ZmqMessage {}
 
 impl ZmqMessage {
@@ -142,7 +144,8 @@ impl ZmqMessage {
 
     pub(crate) fn copied(bytes: &[u8]) -> ZmqMessage {
         let mut message = ZmqMessage(zmq_sys::zmq_msg_t::default());
-        // SAFETY: the call initialises the message, and then its data has exactly `bytes.len()` bytes to fill.
+        // SAFETY: the call initialises the message, and then its data has exactly `bytes.len()`
+        // bytes to fill.
         unsafe {
             let status = zmq_sys::zmq_msg_init_size(&mut message.0, bytes.len());
             assert_eq!(
@@ -164,9 +167,9 @@ impl ZmqMessage {
         let data = bytes.as_ptr().cast_mut().cast::<c_void>();
         let length = bytes.len();
         let hint = Box::into_raw(shared).cast::<c_void>();
-        // SAFETY: the bytes are borrowed from the owner, which the boxed `Arc` keeps alive, unmoved and only ever
-        // shared until libzmq calls `free_shared` with the box, once; libzmq does not write to data of an outgoing
-        // message.
+        // SAFETY: the bytes are borrowed from the owner, which the boxed `Arc` keeps alive, unmoved
+        // and only ever shared until libzmq calls `free_shared` with the box, once; libzmq does not
+        // write to data of an outgoing message.
         let status = unsafe {
             zmq_sys::zmq_msg_init_data(&mut message.0, data, length, Some(free_shared), hint)
         };
@@ -198,8 +201,8 @@ impl ZmqMessage {
     fn send(&mut self, socket: &mut zmq::Socket, more: bool) -> Result<(), zmq::Error> {
         let flags = zmq::DONTWAIT | if more { zmq::SNDMORE } else { 0 };
         loop {
-            // SAFETY: an initialised message and a live socket of this thread. After success libzmq has left an empty
-            // message behind, which `drop` may close like any other.
+            // SAFETY: an initialised message and a live socket of this thread. After success libzmq
+            // has left an empty message behind, which `drop` may close like any other.
             let status =
                 unsafe { zmq_sys::zmq_msg_send(&mut self.0, socket.as_mut_ptr(), flags as c_int) };
             if status >= 0 {
@@ -248,8 +251,9 @@ impl Deref for ZmqMessage {
     type Target = [u8];
     fn deref(&self) -> &[u8] {
         let message = (&raw const self.0).cast_mut();
-        // SAFETY: an initialised message, which libzmq only reads here although it takes a `mut` pointer. The data is
-        // never null, has `size` initialised bytes, and stays in place while the message is borrowed.
+        // SAFETY: an initialised message, which libzmq only reads here although it takes a `mut`
+        // pointer. The data is never null, has `size` initialised bytes, and stays in place while
+        // the message is borrowed.
         unsafe {
             let data = zmq_sys::zmq_msg_data(message).cast::<u8>();
             std::slice::from_raw_parts(data, zmq_sys::zmq_msg_size(message))
@@ -259,8 +263,9 @@ impl Deref for ZmqMessage {
 
 impl DerefMut for ZmqMessage {
     fn deref_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as in `deref`. The bytes belong to this message alone: `zmq_msg_copy` is never called, messages
-        // received in one buffer have separate parts of it, and messages made by `shared` are never handed out.
+        // SAFETY: as in `deref`. The bytes belong to this message alone: `zmq_msg_copy` is never
+        // called, messages received in one buffer have separate parts of it, and messages made by
+        // `shared` are never handed out.
         unsafe {
             let data = zmq_sys::zmq_msg_data(&mut self.0).cast::<u8>();
             std::slice::from_raw_parts_mut(data, zmq_sys::zmq_msg_size(&self.0))
@@ -277,7 +282,8 @@ impl Drop for ZmqMessage {
 
 /// libzmq calls this from any thread when it does not need a shared frame any more.
 unsafe extern "C" fn free_shared(_data: *mut c_void, hint: *mut c_void) {
-    // SAFETY: `hint` is the box that `ZmqMessage::shared` leaked. libzmq calls this once, and `SharedBytes` is Send.
+    // SAFETY: `hint` is the box that `ZmqMessage::shared` leaked. libzmq calls this once, and
+    // `SharedBytes` is Send.
     drop(unsafe { Box::from_raw(hint.cast::<SharedBytes>()) });
 }
 

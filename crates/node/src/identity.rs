@@ -1,9 +1,10 @@
 //! The identity of a node: its uuid and boot counter, kept in the data directory.
 //!
-//! The uuid never changes. The counter distinguishes the boots of the node and orders them. The files `NODE` and `BOOT`
-//! have one line of text each. BOOT is written first, so a crash during the first start cannot leave a NODE without a
-//! BOOT. A directory with NODE but no BOOT is therefore damaged, and is refused: if the counter started at 1 again,
-//! this boot would look older than earlier ones.
+//! The uuid never changes. The counter distinguishes the boots of the node and orders them. The
+//! files `NODE` and `BOOT` have one line of text each. BOOT is written first, so a crash during the
+//! first start cannot leave a NODE without a BOOT. A directory with NODE but no BOOT is therefore
+//! damaged, and is refused: if the counter started at 1 again, this boot would look older than
+//! earlier ones.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -50,8 +51,9 @@ pub enum IdentityError {
 }
 
 impl NodeIdentity {
-    /// Opens or creates the data directory, and increments the boot counter. A new directory gets the uuid `preset`, or
-    /// a random one. Fails if the directory belongs to a node other than `preset`.
+    /// Opens or creates the data directory, and increments the boot counter. A new directory gets
+    /// the uuid `preset`, or a random one. Fails if the directory belongs to a node other than
+    /// `preset`.
     pub fn open(
         dir: impl AsRef<Path>,
         preset: Option<NodeId>,
@@ -132,8 +134,8 @@ fn parse_start_counter(text: &str, path: &Path) -> Result<u32, IdentityError> {
     }
 }
 
-/// On a full disk, the file is overwritten in place. That is atomic too: the text never gets shorter, and fits into
-/// one sector.
+/// On a full disk, the file is overwritten in place. That is atomic too: the text never gets
+/// shorter, and fits into one sector.
 fn write_boot(path: &Path, start_counter: u32) -> io::Result<()> {
     let text = format!("{start_counter}\n");
     match replace_file(path, text.as_bytes(), 0o644) {

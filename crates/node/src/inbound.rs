@@ -1,7 +1,7 @@
 //! The peers that have connected to this endpoint, with a stable number for each routing id.
 //!
-//! ZeroMQ does not report when a peer disconnects. Such a peer is removed when sending to it fails, or when the table
-//! is full and it has been silent longest.
+//! ZeroMQ does not report when a peer disconnects. Such a peer is removed when sending to it fails,
+//! or when the table is full and it has been silent longest.
 
 use std::collections::HashMap;
 
@@ -15,15 +15,16 @@ pub(crate) struct InboundPeer {
     /// Index of the ROUTER socket that it connected to.
     pub(crate) router: usize,
     pub(crate) routing_id: Vec<u8>,
-    /// User id of its connection, set by the ZAP handler: the text of its key. Empty on a local socket.
+    /// User id of its connection, set by the ZAP handler: the text of its key. Empty on a local
+    /// socket.
     pub(crate) user: String,
     /// `None` = its key is not admitted any more.
     pub(crate) grant: Option<Grant>,
     /// Version of the allow-list that `grant` was read from.
     pub(crate) version: u64,
     pub(crate) identity: Identity,
-    /// True if the peer sends an empty frame before each message, like a REQ socket, and expects one before each
-    /// answer.
+    /// True if the peer sends an empty frame before each message, like a REQ socket, and expects
+    /// one before each answer.
     pub(crate) has_delimiter: bool,
     pub(crate) queue: SendQueue,
     /// A refused message of this peer has already been logged.
@@ -79,8 +80,8 @@ impl InboundPeers {
         }
     }
 
-    /// Removes the quarter of the peers that has been silent longest. Removing many at once keeps a flood of new peers
-    /// cheap.
+    /// Removes the quarter of the peers that has been silent longest. Removing many at once keeps a
+    /// flood of new peers cheap.
     fn remove_silent(&mut self) {
         let mut by_age: Vec<(u64, PeerId)> = self
             .peers

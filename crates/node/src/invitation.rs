@@ -1,8 +1,9 @@
 //! Invitation files.
 //!
-//! An invitation is a key pair. Masters admit connections with its public key, but allow only one request on them:
-//! registering another key. This way masters never have to admit unknown keys, and the new secret key never leaves its
-//! machine. The file for a server contains one invitation for each of its processes.
+//! An invitation is a key pair. Masters admit connections with its public key, but allow only one
+//! request on them: registering another key. This way masters never have to admit unknown keys, and
+//! the new secret key never leaves its machine. The file for a server contains one invitation for
+//! each of its processes.
 
 use std::fmt::Write;
 use std::io::{self, Read};
@@ -26,7 +27,8 @@ pub const JOIN_VARIABLE: &str = "ZG_JOIN";
 pub struct Invitation {
     #[serde(deserialize_with = "role")]
     pub role: Role,
-    /// The invited person's account, or the account whose jobs an invited worker runs. Empty = none.
+    /// The invited person's account, or the account whose jobs an invited worker runs. Empty =
+    /// none.
     #[serde(default)]
     pub account: String,
     /// The name of the allocation whose guest worker is invited.

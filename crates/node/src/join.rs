@@ -1,4 +1,5 @@
-//! Joins a cluster with an invitation: the process registers a key of its own, and writes its directory.
+//! Joins a cluster with an invitation: the process registers a key of its own, and writes its
+//! directory.
 
 use wire::change::{AccessChange, MasterStep, NewMaster};
 use wire::query::{GetGatewayKey, GetReceiptKey, ListNodes, Question};
@@ -31,14 +32,16 @@ pub struct JoinOptions {
     pub address: Option<String>,
     /// True for a worker whose key the masters drop when it leaves.
     pub is_guest: bool,
-    /// A master on this machine. It goes into the settings too, because its loopback address never changes.
+    /// A master on this machine. It goes into the settings too, because its loopback address never
+    /// changes.
     pub local_master: Option<Server>,
 }
 
 impl Invitation {
     /// Registers the key of `own`, which must name a node. Idempotent.
     pub fn register(&self, own: &Certificate, is_guest: bool) -> Result<(), JoinError> {
-        // Send under a throwaway uuid, so that the new node's uuid is only ever used with its own key.
+        // Send under a throwaway uuid, so that the new node's uuid is only ever used with its own
+        // key.
         let sender = NodeId::random();
         let node = own.node().expect("the new certificate names a node");
         let join = AccessChange::Join {
@@ -59,7 +62,8 @@ impl Invitation {
         Ok(())
     }
 
-    /// Registers a key for the invited process, and writes its directory. An interrupted call can be repeated.
+    /// Registers a key for the invited process, and writes its directory. An interrupted call can
+    /// be repeated.
     pub fn accept(&self, dir: &ProcessDir, options: &JoinOptions) -> Result<(), JoinError> {
         let role = self.role;
         dir.check_unused(role)?;
@@ -174,7 +178,8 @@ impl Conversation {
         })
     }
 
-    /// Sends a request to all masters until the leader answers it. `build` creates the frame from the request number.
+    /// Sends a request to all masters until the leader answers it. `build` creates the frame from
+    /// the request number.
     fn ask(&mut self, build: impl FnOnce(u64) -> Vec<u8>) -> Result<Frame, JoinError> {
         self.last_request += 1;
         let request = self.last_request;
@@ -275,7 +280,8 @@ impl Conversation {
         Ok(group)
     }
 
-    /// Adds this process to the group of masters as a learner. It gets a vote once it has caught up with the log.
+    /// Adds this process to the group of masters as a learner. It gets a vote once it has caught up
+    /// with the log.
     fn add_master(
         &mut self,
         own: &Certificate,

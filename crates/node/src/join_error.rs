@@ -1,4 +1,5 @@
-//! The errors of joining a cluster: reading the invitation, asking the masters, and writing the directory.
+//! The errors of joining a cluster: reading the invitation, asking the masters, and writing the
+//! directory.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,10 +1,11 @@
-//! The runtime around every role's core: poll loop, encrypted sockets, clock, signals, logging, settings. It makes no
-//! decisions.
+//! The runtime around every role's core: poll loop, encrypted sockets, clock, signals, logging,
+//! settings. It makes no decisions.
 //!
-//! The shell of a role opens a `NodeIdentity`, an `Endpoint` and a `Clock`. Its loop then waits, reads the clock once,
-//! drains the endpoint, steps the core and performs its actions. Other threads reach the loop through an `Inbox`, and
-//! wake it with the endpoint's `Bell`. An endpoint delivers only messages that `admission` has accepted, so a core can
-//! trust the role and node of every sender.
+//! The shell of a role opens a `NodeIdentity`, an `Endpoint` and a `Clock`. Its loop then waits,
+//! reads the clock once, drains the endpoint, steps the core and performs its actions. Other
+//! threads reach the loop through an `Inbox`, and wake it with the endpoint's `Bell`. An endpoint
+//! delivers only messages that `admission` has accepted, so a core can trust the role and node of
+//! every sender.
 
 mod address;
 pub mod admission;

@@ -1,6 +1,7 @@
 //! Logging: one line per event on standard error, with time, level and program.
 //!
-//! If standard error goes to the journal of systemd, each line begins with its priority instead: see sd-daemon(3).
+//! If standard error goes to the journal of systemd, each line begins with its priority instead:
+//! see sd-daemon(3).
 
 use std::fmt;
 use std::sync::Once;
@@ -15,8 +16,9 @@ use tracing_subscriber::registry::LookupSpan;
 /// Environment variable with the log level, such as `debug` or `info,node=trace`.
 pub const LEVEL_VARIABLE: &str = "ZG_LOG";
 
-/// Starts logging at the level in `ZG_LOG`, by default `info`. Also makes a panic in any thread abort the process,
-/// because a process that lost a thread cannot work correctly. Further calls have no effect.
+/// Starts logging at the level in `ZG_LOG`, by default `info`. Also makes a panic in any thread
+/// abort the process, because a process that lost a thread cannot work correctly. Further calls
+/// have no effect.
 pub fn init(program: &str) {
     static PANICS: Once = Once::new();
     PANICS.call_once(|| {
@@ -41,7 +43,8 @@ pub fn init(program: &str) {
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .with_ansi(false)
-        // Drop lines that cannot be written: reporting the error to the same closed pipe would panic.
+        // Drop lines that cannot be written: reporting the error to the same closed pipe would
+        // panic.
         .log_internal_errors(false)
         .event_format(LineFormat {
             program: program.to_owned(),
@@ -54,7 +57,8 @@ pub fn init(program: &str) {
     }
 }
 
-/// Prints a message for people to standard error, whatever the log level. In the journal, it has this level.
+/// Prints a message for people to standard error, whatever the log level. In the journal, it has
+/// this level.
 pub fn print(level: Level, message: &str) {
     let prefix = if is_journal() { priority(level) } else { "" };
     let text: String = message

@@ -13,7 +13,8 @@ pub enum PeerClass {
 /// The identity of a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// The role in its certificate, or `Client` without one. For a server, the role given to `connect`.
+    /// The role in its certificate, or `Client` without one. For a server, the role given to
+    /// `connect`.
     pub role: Role,
     /// The node in its certificate, else the first uuid that it used on this connection.
     pub node: Option<NodeId>,
@@ -25,7 +26,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The key, if it belongs to an account; all zero for operators and the nodes that serve all accounts.
+    /// The key, if it belongs to an account; all zero for operators and the nodes that serve all
+    /// accounts.
     pub fn account_key(&self) -> ClientKey {
         if self.is_account {
             self.key

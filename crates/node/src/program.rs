@@ -1,4 +1,5 @@
-//! The `main` function that all roles share: it finds the settings, joins a cluster if asked to, and prints errors.
+//! The `main` function that all roles share: it finds the settings, joins a cluster if asked to,
+//! and prints errors.
 
 use std::error::Error;
 use std::ffi::{CString, OsStr, OsString};
@@ -37,10 +38,12 @@ pub struct RoleArguments {
 /// Where a process or a server keeps its files, and how others find it.
 #[derive(Args, Clone, Debug)]
 pub struct PlaceArguments {
-    /// Directory for keys, settings and data [default: below /var/lib/ziggurat, or ~/.local/state/ziggurat]
+    /// Directory for keys, settings and data [default: below /var/lib/ziggurat, or
+    /// ~/.local/state/ziggurat]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Host name or IP address at which other machines reach this one [default: found at each start]
+    /// Host name or IP address at which other machines reach this one [default: found at each
+    /// start]
     #[arg(long, value_name = "HOST", value_parser = crate::parse_host)]
     pub address: Option<String>,
     /// Name that people see; used at the first start only [default: from the host name]
@@ -65,7 +68,8 @@ impl PlaceArguments {
         }
     }
 
-    /// Returns the path of the role's settings. At the first start, joins the cluster with the invitation.
+    /// Returns the path of the role's settings. At the first start, joins the cluster with the
+    /// invitation.
     pub fn settle(
         &self,
         role: Role,
@@ -127,7 +131,8 @@ pub fn command(role: Role) -> Command {
     command.after_help(format!("`zg {role}` and `zg-{role}` are the same."))
 }
 
-/// Reads the `arguments`, without the name of the program. Exits after a usage error, `--help` or `--version`.
+/// Reads the `arguments`, without the name of the program. Exits after a usage error, `--help` or
+/// `--version`.
 pub fn parse(command: Command, arguments: Vec<OsString>) -> (RoleArguments, ArgMatches) {
     let name = format!("zg-{}", command.get_name());
     let mut command = command
@@ -216,8 +221,8 @@ pub fn execute(role: Role, run: impl FnOnce() -> Result<(), Box<dyn Error>>) -> 
 /// The program of this process, even if its file was replaced or deleted.
 pub const RUNNING: &str = "/proc/self/exe";
 
-/// Makes a worker read its options and settings, print `CHECK_PASSED`, and exit. Other releases use both, so they never
-/// change.
+/// Makes a worker read its options and settings, print `CHECK_PASSED`, and exit. Other releases use
+/// both, so they never change.
 pub const CHECK_ONLY: &str = "--check-only";
 pub const CHECK_PASSED: &str = "ok";
 

@@ -1,4 +1,5 @@
-//! Parses and formats quantities: sizes such as `4GiB`, durations such as `1h30m`, and numbers of CPUs such as `1.5`.
+//! Parses and formats quantities: sizes such as `4GiB`, durations such as `1h30m`, and numbers of
+//! CPUs such as `1.5`.
 
 /// A text that is not a valid value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -34,7 +35,8 @@ pub fn parse_size(text: &str) -> Result<u64, ParseError> {
     decimal(number, 1 << shift).ok_or_else(wrong)
 }
 
-/// Parses a duration such as `90s`, `1h30m`, `500ms`, `2d`, `HH:MM:SS` or `D-HH:MM:SS`, and returns milliseconds.
+/// Parses a duration such as `90s`, `1h30m`, `500ms`, `2d`, `HH:MM:SS` or `D-HH:MM:SS`, and returns
+/// milliseconds.
 pub fn parse_duration_ms(text: &str) -> Result<u64, ParseError> {
     let milliseconds = if text.contains(':') {
         clock_ms(text)
@@ -79,7 +81,8 @@ pub fn parse_cpus_milli(text: &str) -> Result<u32, ParseError> {
         .ok_or_else(wrong)
 }
 
-/// Parses a decimal number, and returns thousandths. `None` also if it is above 0 but below a thousandth.
+/// Parses a decimal number, and returns thousandths. `None` also if it is above 0 but below a
+/// thousandth.
 pub fn parse_thousandths(text: &str) -> Option<u64> {
     decimal(text, 1000).filter(|milli| *milli > 0 || text.bytes().all(|byte| b"0.".contains(&byte)))
 }
@@ -112,7 +115,8 @@ pub fn age_text(ms: u64) -> String {
     }
 }
 
-/// Parses a decimal number with at most nine fractional digits, and returns it times `scale`, rounded down.
+/// Parses a decimal number with at most nine fractional digits, and returns it times `scale`,
+/// rounded down.
 fn decimal(text: &str, scale: u64) -> Option<u64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());

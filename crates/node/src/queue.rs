@@ -1,7 +1,7 @@
 //! A queue of messages that libzmq did not accept at once, for one peer.
 //!
-//! Messages are dropped after `AGE_MAX`. This is safe because senders repeat all important messages, and it spares a
-//! peer that reconnects a backlog of stale heartbeats.
+//! Messages are dropped after `AGE_MAX`. This is safe because senders repeat all important
+//! messages, and it spares a peer that reconnects a backlog of stale heartbeats.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -85,7 +85,8 @@ impl Drop for SendQueue {
     }
 }
 
-/// Bytes counted for a message. Each frame has a fixed cost, so that many small messages also reach the limit.
+/// Bytes counted for a message. Each frame has a fixed cost, so that many small messages also reach
+/// the limit.
 fn cost(frames: &Frames) -> usize {
     const FRAME_COST: usize = 128;
     frames.size() + frames.0.len() * FRAME_COST

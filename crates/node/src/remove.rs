@@ -1,7 +1,8 @@
 //! Deletes directory trees, regardless of their depth and permissions.
 //!
-//! A process of another run may have been handed a directory of the tree, and may replace its entries with links
-//! meanwhile. So every name is resolved relative to an open directory, and no link is followed.
+//! A process of another run may have been handed a directory of the tree, and may replace its
+//! entries with links meanwhile. So every name is resolved relative to an open directory, and no
+//! link is followed.
 
 use std::ffi::{CStr, CString};
 use std::fs::{self, Metadata, Permissions};
@@ -21,10 +22,12 @@ const DIRECTORY: OFlags = OFlags::DIRECTORY
 /// Number of times that deletion is tried if another process keeps adding entries.
 const REMOVE_PASSES_MAX: u32 = 8;
 
-/// Deletes a file or directory tree, even if its permissions forbid it. Succeeds if nothing exists at `path`.
+/// Deletes a file or directory tree, even if its permissions forbid it. Succeeds if nothing exists
+/// at `path`.
 ///
-/// A program may nest directories ten thousand levels deep, which exceeds both the stack of a recursive function and
-/// the longest path. Therefore directories below the first level are first moved up to the root of the tree.
+/// A program may nest directories ten thousand levels deep, which exceeds both the stack of a
+/// recursive function and the longest path. Therefore directories below the first level are first
+/// moved up to the root of the tree.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     for _ in 1..REMOVE_PASSES_MAX {
         match remove_tree_once(path) {
@@ -61,7 +64,8 @@ fn remove_tree_once(path: &Path) -> io::Result<()> {
     ignore_missing(unlinkat(CWD, path, AtFlags::REMOVEDIR))
 }
 
-/// Opens a directory so that it can be emptied. Returns `None` if another process has removed or replaced it.
+/// Opens a directory so that it can be emptied. Returns `None` if another process has removed or
+/// replaced it.
 fn open_directory(parent: impl AsFd, name: impl Arg + Copy) -> io::Result<Option<OwnedFd>> {
     let opened = set_directory_mode(&parent, name, 0o700)
         .and_then(|()| Ok(openat(&parent, name, DIRECTORY, Mode::empty())?));
@@ -104,7 +108,8 @@ fn delete_files(directory: &OwnedFd) -> io::Result<Vec<CString>> {
     Ok(subdirectories)
 }
 
-/// Moves a directory into `root` under an unused name. Returns `None` if another process has removed it.
+/// Moves a directory into `root` under an unused name. Returns `None` if another process has
+/// removed it.
 fn move_up(
     parent: &OwnedFd,
     name: &CStr,
@@ -142,8 +147,8 @@ pub fn metadata(path: &Path) -> io::Result<Option<Metadata>> {
     }
 }
 
-/// Renames a file or directory. Adds write permission to a directory if necessary, because moving a directory changes
-/// its `..` entry.
+/// Renames a file or directory. Adds write permission to a directory if necessary, because moving a
+/// directory changes its `..` entry.
 pub fn move_away(from: &Path, to: &Path) -> io::Result<()> {
     match fs::rename(from, to) {
         Err(error)
@@ -178,7 +183,8 @@ mod tests {
     /// Creates a chain of nested directories too deep for any path or recursive function.
     fn make_chain(root: &Path, depth: usize) {
         fs::create_dir(root).expect("created");
-        // Grow the chain at the top by moving it into a new directory each time, so that every path stays short.
+        // Grow the chain at the top by moving it into a new directory each time, so that every path
+        // stays short.
         fs::create_dir(root.join("chain")).expect("created");
         for _ in 0..depth {
             fs::create_dir(root.join("next")).expect("created");

@@ -1,7 +1,7 @@
 //! Resolves host names on threads of their own.
 //!
-//! libzmq would resolve a name in its only I/O thread, so a DNS server that does not answer would stall every
-//! connection of the process. Therefore libzmq gets only numeric addresses.
+//! libzmq would resolve a name in its only I/O thread, so a DNS server that does not answer would
+//! stall every connection of the process. Therefore libzmq gets only numeric addresses.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -68,8 +68,8 @@ impl Resolver {
     }
 }
 
-/// Blocks until a name is resolved. Returns its IPv6 addresses only if it has no others, because a node with a name
-/// binds `0.0.0.0` by default.
+/// Blocks until a name is resolved. Returns its IPv6 addresses only if it has no others, because a
+/// node with a name binds `0.0.0.0` by default.
 pub(crate) fn resolve(name: &str) -> io::Result<Vec<IpAddr>> {
     let all: BTreeSet<IpAddr> = (name, 0)
         .to_socket_addrs()?

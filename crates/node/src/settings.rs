@@ -34,11 +34,12 @@ pub enum SettingsError {
 /// Environment variable that overrides the masters in the settings: `ENDPOINT KEY,ENDPOINT KEY`.
 pub const MASTERS_VARIABLE: &str = "ZG_MASTERS";
 
-/// Environment variable of a program that runs in place of the installed one, whose build it names. It ignores the
-/// settings that only the installed program knows.
+/// Environment variable of a program that runs in place of the installed one, whose build it names.
+/// It ignores the settings that only the installed program knows.
 pub const KEPT_FOR_VARIABLE: &str = "ZG_KEPT_FOR";
 
-/// Reads the settings at `path`. Use `deny_unknown_fields` on `T`, so that misspelt keys are reported.
+/// Reads the settings at `path`. Use `deny_unknown_fields` on `T`, so that misspelt keys are
+/// reported.
 pub fn load<T: DeserializeOwned>(path: impl AsRef<Path>) -> Result<T, SettingsError> {
     let path = path.as_ref();
     let text = std::fs::read_to_string(path).map_err(|source| SettingsError::Read {
@@ -116,7 +117,8 @@ pub fn resolve<'a>(settings: &Path, paths: impl IntoIterator<Item = &'a mut Path
     }
 }
 
-/// A duration in whole milliseconds: `#[serde(deserialize_with = "node::settings::milliseconds")]` on a field `.._ms`.
+/// A duration in whole milliseconds: `#[serde(deserialize_with = "node::settings::milliseconds")]`
+/// on a field `.._ms`.
 pub fn milliseconds<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
     u64::deserialize(from).map(Duration::from_millis)
 }
@@ -154,8 +156,8 @@ pub fn public_key<'de, D: Deserializer<'de>>(from: D) -> Result<wire::ClientKey,
     })
 }
 
-/// A server to connect to: the endpoint of its control socket, and the public key in its certificate (40 characters of
-/// Z85).
+/// A server to connect to: the endpoint of its control socket, and the public key in its
+/// certificate (40 characters of Z85).
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Server {
@@ -175,7 +177,8 @@ pub fn masters(of_settings: Vec<Server>) -> Result<Vec<Server>, SettingsError> {
     }
 }
 
-/// Parses the value of `ZG_MASTERS`. Splitting at commas is safe, because Z85 keys never contain one.
+/// Parses the value of `ZG_MASTERS`. Splitting at commas is safe, because Z85 keys never contain
+/// one.
 fn parse_masters(text: &str) -> Result<Vec<Server>, SettingsError> {
     let entries = text
         .split(',')

@@ -9,7 +9,8 @@ use crate::bell::{Bell, BellState};
 static REQUESTED: AtomicBool = AtomicBool::new(false);
 static BELL: AtomicPtr<BellState> = AtomicPtr::new(ptr::null_mut());
 
-/// Reports whether the process was asked to stop. SIGPIPE is ignored, so child processes must restore its default.
+/// Reports whether the process was asked to stop. SIGPIPE is ignored, so child processes must
+/// restore its default.
 #[derive(Clone, Copy, Debug)]
 pub struct Stop(());
 
@@ -50,14 +51,16 @@ impl Stop {
     }
 }
 
-/// Lets SIGTERM and SIGINT end the process again. Returns true if one has arrived, which `exec` would forget.
+/// Lets SIGTERM and SIGINT end the process again. Returns true if one has arrived, which `exec`
+/// would forget.
 pub(crate) fn release() -> bool {
     set_action(libc::SIGTERM, libc::SIG_DFL);
     set_action(libc::SIGINT, libc::SIG_DFL);
     REQUESTED.load(Ordering::SeqCst)
 }
 
-/// Makes SIGHUP have no effect. Unlike an ignored signal, a handler is not inherited by programs that this process starts.
+/// Makes SIGHUP have no effect. Unlike an ignored signal, a handler is not inherited by programs
+/// that this process starts.
 pub fn ignore_hangup() {
     extern "C" fn on_hangup(_: libc::c_int) {}
     set_action(
@@ -71,7 +74,8 @@ extern "C" fn on_signal(_: libc::c_int) {
     let errno = unsafe { *libc::__errno_location() };
     REQUESTED.store(true, Ordering::SeqCst);
     let bell = BELL.load(Ordering::SeqCst);
-    // SAFETY: null, or leaked by `install`. Ringing uses only atomics and write(2), which signal handlers may do.
+    // SAFETY: null, or leaked by `install`. Ringing uses only atomics and write(2), which signal
+    // handlers may do.
     if let Some(bell) = unsafe { bell.as_ref() } {
         bell.ring();
     }

@@ -9,7 +9,8 @@ use wire::{BootNonce, ClientKey, Duration, Instant, NodeId};
 use crate::address::PlainToken;
 use crate::frame::{Frame, Frames, ZmqMessage};
 
-/// Makes libzmq refuse a connection unless the ZAP handler answers for it. The `zmq` crate lacks this option.
+/// Makes libzmq refuse a connection unless the ZAP handler answers for it. The `zmq` crate lacks
+/// this option.
 const ZMQ_ZAP_ENFORCE_DOMAIN: c_int = 93;
 /// Also missing in the `zmq` crate: sets `TCP_USER_TIMEOUT`.
 const ZMQ_TCP_MAXRT: c_int = 80;
@@ -18,23 +19,25 @@ const HANDSHAKE_INTERVAL_MS: i32 = 2_000;
 const HEARTBEAT_INTERVAL_MS: i32 = 1_000;
 /// A connection is closed if the other machine acknowledges no data for this time.
 const ACKNOWLEDGEMENT_TIMEOUT_MS: c_int = 5_000;
-/// A connection is also closed if no complete frame arrives for this long, which means that the other process hangs.
-/// The limit is generous because a frame of 1 MiB takes 8 s at 1 Mbit/s, and other transfers may share the link.
+/// A connection is also closed if no complete frame arrives for this long, which means that the
+/// other process hangs. The limit is generous because a frame of 1 MiB takes 8 s at 1 Mbit/s, and
+/// other transfers may share the link.
 const HEARTBEAT_TIMEOUT_MS: i32 = 60_000;
 const RECONNECT_INTERVAL_MS: i32 = 50;
 const RECONNECT_INTERVAL_MAX_MS: i32 = 1_000;
 const CONNECT_TIMEOUT_MS: i32 = 3_000;
 const BACKLOG: i32 = 1_024;
-/// A connection counts as moving data if it transfers this many bytes in `MOVING_INTERVAL`. Heartbeats alone transfer
-/// fewer.
+/// A connection counts as moving data if it transfers this many bytes in `MOVING_INTERVAL`.
+/// Heartbeats alone transfer fewer.
 const BYTES_MOVED_MIN: u64 = 2_048;
 /// Interval in which a connection must move `BYTES_MOVED_MIN`.
 const MOVING_INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum number of messages in the pipe of one connection. Flow control between peers keeps the number well below
-/// this.
+/// Maximum number of messages in the pipe of one connection. Flow control between peers keeps the
+/// number well below this.
 const MESSAGES_IN_PIPE_MAX: i32 = 8_192;
 
-/// Bytes that CURVE adds to a frame: name, nonce, authenticator and flags. libzmq counts them in the frame size.
+/// Bytes that CURVE adds to a frame: name, nonce, authenticator and flags. libzmq counts them in
+/// the frame size.
 const CURVE_OVERHEAD: usize = 8 + 8 + 16 + 1;
 
 /// The key pair of this node.
@@ -63,7 +66,8 @@ fn socket(
     Ok(socket)
 }
 
-/// Creates a ROUTER socket. With `curve`, it accepts only connections that the ZAP handler admits in this domain.
+/// Creates a ROUTER socket. With `curve`, it accepts only connections that the ZAP handler admits
+/// in this domain.
 pub(crate) fn router(
     context: &zmq::Context,
     address: &str,
@@ -146,7 +150,8 @@ fn monitor(
     socket.monitor(&endpoint, events as i32)?;
     let monitor = context.socket(zmq::PAIR)?;
     monitor.set_linger(0)?;
-    // If this queue were full, libzmq's thread would block, and with it all connections of the process.
+    // If this queue were full, libzmq's thread would block, and with it all connections of the
+    // process.
     monitor.set_rcvhwm(0)?;
     monitor.connect(&endpoint)?;
     // Events may have arrived before the connect.
@@ -162,14 +167,16 @@ fn monitor(
 /// Reports the connections of a socket.
 pub(crate) struct Monitor {
     socket: zmq::Socket,
-    /// Stays readable as long as `socket` has unread events. This holds only because nothing is ever sent on `socket`:
-    /// sending would also clear the signal. So a monitor, unlike a DEALER, can be polled without asking libzmq.
+    /// Stays readable as long as `socket` has unread events. This holds only because nothing is
+    /// ever sent on `socket`: sending would also clear the signal. So a monitor, unlike a DEALER,
+    /// can be polled without asking libzmq.
     pub(crate) fd: RawFd,
     /// True if the last poll found `fd` readable, and before the first read.
     pub(crate) is_readable: bool,
     /// The descriptor of a DEALER's connection, which belongs to libzmq.
     connection: Option<RawFd>,
-    /// A time within the last `MOVING_INTERVAL`, and the bytes that the connection had transferred by then.
+    /// A time within the last `MOVING_INTERVAL`, and the bytes that the connection had transferred
+    /// by then.
     moved: (Instant, u64),
 }
 
@@ -182,7 +189,8 @@ pub(crate) enum ConnectionChange {
 }
 
 impl Monitor {
-    /// Returns the number of the next event and the descriptor of its connection, if the last poll found any.
+    /// Returns the number of the next event and the descriptor of its connection, if the last poll
+    /// found any.
     pub(crate) fn next_event(&mut self) -> Option<(u32, RawFd)> {
         while self.is_readable {
             let Some(ReceivedMessage { frames, .. }) = receive(&mut self.socket, 2) else {
@@ -225,14 +233,16 @@ impl Monitor {
         None
     }
 
-    /// True if the server has sent more than its greeting of 64 bytes, so it runs, and has the expected key.
+    /// True if the server has sent more than its greeting of 64 bytes, so it runs, and has the
+    /// expected key.
     pub(crate) fn is_welcomed(&self) -> bool {
         self.connection
             .and_then(bytes_received)
             .is_some_and(|bytes| bytes > 128)
     }
 
-    /// True if the TCP connection has transferred more than heartbeats since this method last returned true.
+    /// True if the TCP connection has transferred more than heartbeats since this method last
+    /// returned true.
     pub(crate) fn is_moving(&mut self, now: Instant) -> bool {
         let Some(moved) = self.connection.and_then(bytes_moved) else {
             return false;
@@ -257,8 +267,9 @@ pub(crate) fn bytes_received(connection: RawFd) -> Option<u64> {
     transferred(connection).map(|[_, received]| received)
 }
 
-/// Returns how many bytes a TCP connection has sent and had acknowledged, and how many it has received. If libzmq has
-/// just closed the connection, the result may be `None` or belong to another connection.
+/// Returns how many bytes a TCP connection has sent and had acknowledged, and how many it has
+/// received. If libzmq has just closed the connection, the result may be `None` or belong to
+/// another connection.
 fn transferred(connection: RawFd) -> Option<[u64; 2]> {
     // `tcp_info` of linux/tcp.h up to `tcpi_bytes_received`; libc's type ends before that.
     let mut info = [0_u64; 17];
@@ -277,10 +288,12 @@ fn transferred(connection: RawFd) -> Option<[u64; 2]> {
     (status == 0).then_some([acknowledged, received])
 }
 
-/// Creates a routing id that no connection has had before. A server silently ignores a new connection with the id of
-/// one that it considers alive, so every connection of every boot needs its own id.
+/// Creates a routing id that no connection has had before. A server silently ignores a new
+/// connection with the id of one that it considers alive, so every connection of every boot needs
+/// its own id.
 ///
-/// The id also carries the token, because a server without keys must see the token before the first message.
+/// The id also carries the token, because a server without keys must see the token before the first
+/// message.
 pub(crate) fn fresh_routing_id(
     node: NodeId,
     boot: BootNonce,
@@ -337,13 +350,13 @@ fn receive(socket: &mut zmq::Socket, frames_max: usize) -> Option<ReceivedMessag
     })
 }
 
-/// A socket whose file descriptor is polled. One poll(2) for all sockets is much cheaper than `zmq_poll`, which makes
-/// several system calls for each.
+/// A socket whose file descriptor is polled. One poll(2) for all sockets is much cheaper than
+/// `zmq_poll`, which makes several system calls for each.
 ///
-/// The descriptor is edge-triggered: it is readable only until any operation on the socket, even a send, processes the
-/// pending events. Messages can then be waiting although the descriptor is not readable. The descriptor is reliable
-/// only if the last operation on the socket was a check that found no messages. In any other case `has_work` must query
-/// libzmq before the loop sleeps.
+/// The descriptor is edge-triggered: it is readable only until any operation on the socket, even a
+/// send, processes the pending events. Messages can then be waiting although the descriptor is not
+/// readable. The descriptor is reliable only if the last operation on the socket was a check that
+/// found no messages. In any other case `has_work` must query libzmq before the loop sleeps.
 pub(crate) struct PolledSocket {
     socket: zmq::Socket,
     pub(crate) fd: RawFd,
@@ -378,8 +391,8 @@ impl PolledSocket {
             .map_err(|_| zmq::Error::EINVAL)
     }
 
-    /// To be called before sleeping. True = there is something to do at once: a message to receive or, with
-    /// `wants_room`, room to send.
+    /// To be called before sleeping. True = there is something to do at once: a message to receive
+    /// or, with `wants_room`, room to send.
     pub(crate) fn has_work(&mut self, wants_room: bool) -> bool {
         if self.readiness == Readiness::Readable {
             return true;
@@ -422,7 +435,8 @@ impl PolledSocket {
         received
     }
 
-    /// Receives the routing id, the first frame of each message on a ROUTER socket. `receive` returns the others.
+    /// Receives the routing id, the first frame of each message on a ROUTER socket. `receive`
+    /// returns the others.
     pub(crate) fn receive_routing_id(&mut self) -> Option<ZmqMessage> {
         let received = ZmqMessage::receive(&mut self.socket);
         if received.is_none() {
@@ -431,7 +445,8 @@ impl PolledSocket {
         received
     }
 
-    /// Tries to send the frames of `envelope` and `frames` as one message. Only its first frame can be refused.
+    /// Tries to send the frames of `envelope` and `frames` as one message. Only its first frame can
+    /// be refused.
     pub(crate) fn send<'a>(
         &mut self,
         envelope: impl ExactSizeIterator<Item = &'a [u8]>,
@@ -467,8 +482,8 @@ impl PolledSocket {
 }
 
 impl Drop for PolledSocket {
-    /// Stops monitoring. The `Monitor` must be dropped after this: otherwise libzmq's thread, and with it all
-    /// connections, would block forever on reporting to the missing monitor.
+    /// Stops monitoring. The `Monitor` must be dropped after this: otherwise libzmq's thread, and
+    /// with it all connections, would block forever on reporting to the missing monitor.
     fn drop(&mut self) {
         // SAFETY: a live socket of this thread; a null address makes libzmq stop any monitoring.
         unsafe { zmq_sys::zmq_socket_monitor(self.socket.as_mut_ptr(), std::ptr::null(), 0) };

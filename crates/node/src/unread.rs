@@ -1,7 +1,8 @@
 //! Closes connections with too much unread data.
 //!
-//! libzmq delivers a message only after its last frame has arrived, and limits neither the number of frames nor the
-//! bytes that it buffers. Without this check, one client could exhaust a server's memory with a single message.
+//! libzmq delivers a message only after its last frame has arrived, and limits neither the number
+//! of frames nor the bytes that it buffers. Without this check, one client could exhaust a server's
+//! memory with a single message.
 
 use std::collections::BTreeMap;
 use std::os::fd::RawFd;
@@ -12,7 +13,8 @@ use crate::socket::{Monitor, bytes_received};
 
 /// Maximum unread bytes per connection. Flow control between peers keeps them well below this.
 const UNREAD_MAX: u64 = 64 * wire::limit::MIB as u64;
-/// Time between checks. A connection can exceed `UNREAD_MAX` by the bytes that it receives in this time.
+/// Time between checks. A connection can exceed `UNREAD_MAX` by the bytes that it receives in this
+/// time.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes that ZMTP and CURVE add to a frame.
 const FRAME_OVERHEAD: u64 = 42;
@@ -32,7 +34,8 @@ struct CountedConnection {
 }
 
 impl CountedConnection {
-    /// Returns the unread bytes, given the total `received`. `is_drained` = no complete message is waiting.
+    /// Returns the unread bytes, given the total `received`. `is_drained` = no complete message is
+    /// waiting.
     fn unread(&mut self, received: u64, is_drained: bool) -> u64 {
         if is_drained && self.read > 0 {
             // Reset the baseline, because the overhead is only an estimate.
@@ -76,7 +79,8 @@ impl Unread {
             }
         }
         self.connections.retain(|connection, known| {
-            // Local sockets do not count their bytes. Only the user of this process can connect to them.
+            // Local sockets do not count their bytes. Only the user of this process can connect to
+            // them.
             let Some(received) = bytes_received(*connection) else {
                 return false;
             };

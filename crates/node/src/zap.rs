@@ -1,9 +1,9 @@
-//! The handler for ZAP, ZeroMQ's authentication protocol. For every CURVE connection, libzmq asks it whether the peer's
-//! key is admitted.
+//! The handler for ZAP, ZeroMQ's authentication protocol. For every CURVE connection, libzmq asks
+//! it whether the peer's key is admitted.
 //!
-//! Each endpoint has its own ZAP domain and allow-list. A domain without a list admits no key. Unknown keys get status
-//! 300 (try later), not 400: after a 400 libzmq's client never tries again, so a node that started before its
-//! certificate was installed could never connect.
+//! Each endpoint has its own ZAP domain and allow-list. A domain without a list admits no key.
+//! Unknown keys get status 300 (try later), not 400: after a 400 libzmq's client never tries again,
+//! so a node that started before its certificate was installed could never connect.
 
 use std::collections::{BTreeMap, HashSet};
 use std::os::fd::{AsRawFd, OwnedFd};

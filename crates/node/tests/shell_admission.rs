@@ -1,4 +1,5 @@
-//! Endpoints over real sockets: which peers are admitted, and that refused ones do not disturb others.
+//! Endpoints over real sockets: which peers are admitted, and that refused ones do not disturb
+//! others.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -217,7 +218,8 @@ fn an_endless_message_closes_its_connection_before_it_fills_the_memory() {
     raw.answer(&mut cluster);
     while raw.monitor.recv_multipart(zmq::DONTWAIT).is_ok() {}
 
-    // ZeroMQ holds back the frames until the last one is queued, so they arrive as fast as possible.
+    // ZeroMQ holds back the frames until the last one is queued, so they arrive as fast as
+    // possible.
     const FRAMES: usize = 400;
     for _ in 0..FRAMES {
         raw.socket.send(vec![0; 1 << 20], zmq::SNDMORE).unwrap();

@@ -299,7 +299,8 @@ fn messages_sent_before_close_are_delivered() {
 #[test]
 fn closing_both_ends_of_a_connection_does_not_block_others() {
     let mut cluster = a_cluster();
-    // A single libzmq thread serves all connections of this process, and reports when each one closes.
+    // A single libzmq thread serves all connections of this process, and reports when each one
+    // closes.
     for request in 0..100 {
         let mut other = a_cluster();
         let mut peer = a_peer(&other, Some(W1), Some(Role::Worker), Some(W1));

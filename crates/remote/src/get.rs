@@ -1,4 +1,5 @@
-//! Fetches one version of an object. It is an error if the store has another one, or gets one meanwhile.
+//! Fetches one version of an object. It is an error if the store has another one, or gets one
+//! meanwhile.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -84,7 +85,8 @@ impl<'a> WantedObject<'a> {
             length += piece.len() as u64;
         }
 
-        // Only S3 sends one version whatever happens meanwhile. The others send what a file has at that moment.
+        // Only S3 sends one version whatever happens meanwhile. The others send what a file has at
+        // that moment.
         if store.scheme != Scheme::S3 && self.version.is_some() {
             self.check(&store.describe(key).await?)?;
         }

@@ -1,8 +1,9 @@
-//! The program of *transfers*: jobs that list, fetch and write objects in S3, in HDFS and on web servers.
+//! The program of *transfers*: jobs that list, fetch and write objects in S3, in HDFS and on web
+//! servers.
 //!
-//! A worker starts it in a chunk's sandbox, as the job's user and with the job's variables and secrets. So it reaches
-//! nothing that the user's own program could not. It never talks to the cluster: what it fetches are the files of its
-//! chunk, and what it writes are its inputs.
+//! A worker starts it in a chunk's sandbox, as the job's user and with the job's variables and
+//! secrets. So it reaches nothing that the user's own program could not. It never talks to the
+//! cluster: what it fetches are the files of its chunk, and what it writes are its inputs.
 //!
 //! ```text
 //! list URL                             prints a line of JSON for each object: key, path, url, version, size
@@ -29,7 +30,8 @@ use std::time::{Duration, SystemTime};
 use error::TransferError;
 use get::WantedObject;
 
-/// The exit code if the objects of a program cannot be fetched, as that of `env` for its own errors.
+/// The exit code if the objects of a program cannot be fetched, as that of `env` for its own
+/// errors.
 const NOT_FETCHED: u8 = 125;
 
 /// Runs a transfer. `arguments` begin with its verb.

@@ -1,4 +1,5 @@
-//! Lists the objects that a URL names: one object, those below a prefix, or those that match a pattern.
+//! Lists the objects that a URL names: one object, those below a prefix, or those that match a
+//! pattern.
 
 use std::io::{self, Write};
 
@@ -11,8 +12,8 @@ use tokio_stream::StreamExt;
 use crate::error::{TransferError, answer, patiently};
 use crate::store::{RemoteStore, Scheme, version_of};
 
-/// Prints the objects in the order of their keys. `path` is the part of the key below the prefix, or empty if the URL
-/// names the object itself. `version` is null if the object has none.
+/// Prints the objects in the order of their keys. `path` is the part of the key below the prefix,
+/// or empty if the URL names the object itself. `version` is null if the object has none.
 pub(crate) async fn print(url: &str) -> Result<(), TransferError> {
     let (store, text) = RemoteStore::open(url)?;
     let (prefix, objects) = patiently(async || find(&store, url, text).await).await?;
@@ -115,7 +116,8 @@ async fn below(
     Ok(objects)
 }
 
-/// True for the empty object `KEY/` with which some programs mark a directory in S3. It is listed as `KEY`.
+/// True for the empty object `KEY/` with which some programs mark a directory in S3. It is listed
+/// as `KEY`.
 async fn is_directory_marker(
     store: &RemoteStore,
     object: &ObjectMeta,

@@ -1,4 +1,5 @@
-//! Writes the files of a directory as objects. An object appears only when it is complete, and replaces any other.
+//! Writes the files of a directory as objects. An object appears only when it is complete, and
+//! replaces any other.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -78,8 +79,8 @@ pub(crate) async fn all(directory: &Path, url: &str, width: usize) -> Result<(),
 
 /// Deletes the objects of `keys` up to the first that is missing.
 ///
-/// The client of HDFS writes to the first free `.NAME.tmp.NUMBER` and renames it. An interrupted write leaves that file,
-/// and a later job would take it for a result.
+/// The client of HDFS writes to the first free `.NAME.tmp.NUMBER` and renames it. An interrupted
+/// write leaves that file, and a later job would take it for a result.
 async fn remove_leftovers(
     store: &RemoteStore,
     keys: impl Iterator<Item = Result<object_store::path::Path, TransferError>>,
@@ -100,7 +101,8 @@ async fn remove_leftovers(
     Ok(())
 }
 
-/// Adds the paths of the files below `root/inner`. Stores have no links, so a link stands for its target.
+/// Adds the paths of the files below `root/inner`. Stores have no links, so a link stands for its
+/// target.
 fn find_files(root: &Path, inner: &Path, files: &mut Vec<PathBuf>) -> Result<(), TransferError> {
     let failed = |error| TransferError::local(inner, error);
     if inner.components().count() > DEPTH_MAX {

@@ -11,7 +11,8 @@ use object_store::{ClientOptions, GetOptions, ObjectMeta, ObjectStore, RetryConf
 
 use crate::error::{TransferError, answer};
 
-/// If none of these is set, requests to S3 are anonymous. The library would ask the machine's metadata service.
+/// If none of these is set, requests to S3 are anonymous. The library would ask the machine's
+/// metadata service.
 const S3_IDENTITIES: [&str; 4] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
@@ -34,7 +35,8 @@ pub(crate) struct RemoteStore {
 }
 
 impl RemoteStore {
-    /// Returns the store, and the rest of the URL. A key is taken as it is written, without decoding `%`.
+    /// Returns the store, and the rest of the URL. A key is taken as it is written, without
+    /// decoding `%`.
     pub(crate) fn open(url: &str) -> Result<(Self, &str), TransferError> {
         let (scheme, rest) = url.split_once("://").ok_or_else(TransferError::usage)?;
         let (host, key) = rest.split_once('/').unwrap_or((rest, ""));

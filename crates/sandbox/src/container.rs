@@ -1,8 +1,9 @@
-//! Starts a container runtime with two overlay file systems that no other process sees. One is the container's root,
-//! which consists of its image and the program's changes. The other is `/zg`, and is needed only if the job has inputs.
+//! Starts a container runtime with two overlay file systems that no other process sees. One is the
+//! container's root, which consists of its image and the program's changes. The other is `/zg`, and
+//! is needed only if the job has inputs.
 //!
-//! The new process mounts them in a mount namespace of its own before it executes the runtime. The kernel unmounts them
-//! when the last process in the namespace ends, even if the worker is killed.
+//! The new process mounts them in a mount namespace of its own before it executes the runtime. The
+//! kernel unmounts them when the last process in the namespace ends, even if the worker is killed.
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -17,13 +18,14 @@ use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, WaitOptions, chdir, setpgid, waitpid};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
-/// Mount point of control groups, hidden from container runtimes. The slot already has its own group. Runtimes would
-/// try to create others, and some refuse to run on machines that have both versions of control groups.
+/// Mount point of control groups, hidden from container runtimes. The slot already has its own
+/// group. Runtimes would try to create others, and some refuse to run on machines that have both
+/// versions of control groups.
 const GROUPS: &CStr = c"/sys/fs/cgroup";
 
 const OPTIONS: &CStr = c"lowerdir=lower:points,upperdir=upper,workdir=work";
-/// `volatile` avoids a sync of the whole disk at the end of each run; the files need not survive a crash. Older kernels
-/// do not support it.
+/// `volatile` avoids a sync of the whole disk at the end of each run; the files need not survive a
+/// crash. Older kernels do not support it.
 const VOLATILE_OPTIONS: &CStr = c"lowerdir=lower:points,upperdir=upper,workdir=work,volatile";
 
 /// Left by the overlay of the previous run; see `Sandbox::clear_overlay_mark`.
@@ -64,7 +66,8 @@ impl ContainerLaunch<'_> {
             pipe_with(PipeFlags::CLOEXEC).map_err(|errno| (LaunchStep::Isolate, errno))?;
         let inputs = self.inputs.map(inputs_options);
 
-        // SAFETY: the child makes only system calls, so it does not matter what the other thread was doing.
+        // SAFETY: the child makes only system calls, so it does not matter what the other thread
+        // was doing.
         let pid = unsafe { libc::fork() };
         if pid < 0 {
             return Err((LaunchStep::Isolate, last_errno()));

@@ -14,17 +14,20 @@ pub struct Credentials {
     /// Supplementary groups.
     #[bilrost(tag(3), encoding(packed))]
     pub groups: Vec<u32>,
-    /// True if the user exists only in the cluster. The sandbox then adds it to `/etc/passwd` and `/etc/group`.
+    /// True if the user exists only in the cluster. The sandbox then adds it to `/etc/passwd` and
+    /// `/etc/group`.
     #[bilrost(4)]
     pub is_of_cluster: bool,
 }
 
-/// Name and home directory of users that exist only in the cluster. The home is the run's private `/tmp`.
+/// Name and home directory of users that exist only in the cluster. The home is the run's private
+/// `/tmp`.
 pub const CLUSTER_USER_NAME: &str = "ziggurat";
 pub const CLUSTER_USER_HOME: &str = "/tmp";
 
 impl Credentials {
-    /// Returns the contents of `/etc/passwd` and `/etc/group` with entries for this user and its group.
+    /// Returns the contents of `/etc/passwd` and `/etc/group` with entries for this user and its
+    /// group.
     pub fn added_to(&self, [passwd, group]: [&str; 2], name: &str) -> [String; 2] {
         let Self {
             user, group: id, ..
@@ -82,10 +85,11 @@ fn with_entry(file: &str, id: u32, name: &str, rest: &str) -> String {
     format!("{others}{name}:x:{id}:{rest}\n")
 }
 
-/// While this guard exists, the current thread has only the rights of a user. Programs that it starts run as that
-/// user, and cannot regain privileges.
+/// While this guard exists, the current thread has only the rights of a user. Programs that it
+/// starts run as that user, and cannot regain privileges.
 ///
-/// The effective ids change too, not only those for files: parts of `/proc` check the effective user.
+/// The effective ids change too, not only those for files: parts of `/proc` check the effective
+/// user.
 pub(crate) struct AsUser;
 
 impl AsUser {

@@ -24,8 +24,8 @@ pub enum DirState {
     Absent,
 }
 
-/// Checks the directory at `path`. This is called several times after every run, so it is as cheap as possible: one
-/// open, two reads, and no allocation.
+/// Checks the directory at `path`. This is called several times after every run, so it is as cheap
+/// as possible: one open, two reads, and no allocation.
 pub fn directory_state(path: &Path) -> io::Result<DirState> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let directory = match rustix::fs::open(path, flags, Mode::empty()) {
@@ -53,7 +53,8 @@ fn is_empty(directory: &OwnedFd) -> io::Result<bool> {
     Ok(true)
 }
 
-/// True if this is an empty directory with this mode and no default ACL, which would give new files other modes.
+/// True if this is an empty directory with this mode and no default ACL, which would give new files
+/// other modes.
 pub fn is_untouched(path: &Path, mode: u32) -> bool {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let Ok(directory) = rustix::fs::open(path, flags, Mode::empty()) else {
@@ -64,8 +65,9 @@ pub fn is_untouched(path: &Path, mode: u32) -> bool {
         && fgetxattr(&directory, DEFAULT_ACL, &mut [0_u8; 0]).is_err()
 }
 
-/// The state of a set of directories at one point in time. The kernel updates a directory's `ctime` whenever its
-/// entries, owner, mode or attributes change, so one system call per directory is enough to detect a change.
+/// The state of a set of directories at one point in time. The kernel updates a directory's `ctime`
+/// whenever its entries, owner, mode or attributes change, so one system call per directory is
+/// enough to detect a change.
 #[derive(Debug)]
 pub struct Snapshot(Vec<(PathBuf, Stamp)>);
 
@@ -78,8 +80,9 @@ fn stamp(path: &Path) -> Option<Stamp> {
 }
 
 impl Snapshot {
-    /// Records the state of the directories. Returns `None` if a later change could leave a `ctime` unchanged. This
-    /// happens if the last change was less than a clock tick ago, or if the file system stores only whole seconds.
+    /// Records the state of the directories. Returns `None` if a later change could leave a `ctime`
+    /// unchanged. This happens if the last change was less than a clock tick ago, or if the file
+    /// system stores only whole seconds.
     pub fn take(paths: impl IntoIterator<Item = PathBuf>) -> Option<Self> {
         // The clock that the kernel uses for file time stamps.
         let now = clock_gettime(ClockId::RealtimeCoarse);

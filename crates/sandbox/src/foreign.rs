@@ -1,7 +1,8 @@
 //! The sandbox for jobs of other accounts than the worker's owner.
 //!
-//! An ordinary sandbox shows the machine, and hides the cluster's files. This one shows only what is listed here: the
-//! system's programs, a minimal `/etc`, and harmless devices. Its network has only its own loopback.
+//! An ordinary sandbox shows the machine, and hides the cluster's files. This one shows only what
+//! is listed here: the system's programs, a minimal `/etc`, and harmless devices. Its network has
+//! only its own loopback.
 
 use std::fs;
 use std::io;
@@ -107,8 +108,8 @@ fn show(path: &Path, root: &Path) -> io::Result<()> {
     Ok(mount_bind_recursive(&from, &to)?)
 }
 
-/// Makes all mounts below the new root directory read-only. Programs of a worker without root run as its own user, who
-/// may be allowed to write there.
+/// Makes all mounts below the new root directory read-only. Programs of a worker without root run
+/// as its own user, who may be allowed to write there.
 fn protect_mounts(root: &Path) -> io::Result<()> {
     let table = fs::read_to_string("/proc/self/mountinfo")?;
     for point in table
@@ -141,7 +142,8 @@ fn protect_mounts(root: &Path) -> io::Result<()> {
 
 /// Switches on the loopback interface of a new network namespace.
 pub(crate) fn start_loopback() -> io::Result<()> {
-    // SAFETY: a zeroed `ifreq` is valid, it outlives the call, and nothing else owns the new descriptor.
+    // SAFETY: a zeroed `ifreq` is valid, it outlives the call, and nothing else owns the new
+    // descriptor.
     unsafe {
         let socket = libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0);
         if socket < 0 {

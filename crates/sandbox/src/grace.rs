@@ -1,7 +1,8 @@
 //! The time between SIGTERM and SIGKILL, in which the processes of a run can save their state.
 //!
-//! It belongs to all of them: the shell in front of a program usually ends at once, while the program still writes. The
-//! worker sets the limit, by sending `Kill`. The run ends earlier when its last process has ended.
+//! It belongs to all of them: the shell in front of a program usually ends at once, while the
+//! program still writes. The worker sets the limit, by sending `Kill`. The run ends earlier when
+//! its last process has ended.
 
 use std::time::{Duration, Instant};
 
@@ -16,15 +17,15 @@ use crate::process_tree::{self as tree, ProcessTree};
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) enum Grace {
-    /// The main process was ended by somebody else's SIGTERM. If that was meant for the whole worker, `Terminate`
-    /// follows before this time.
+    /// The main process was ended by somebody else's SIGTERM. If that was meant for the whole
+    /// worker, `Terminate` follows before this time.
     Expected { until: Instant },
     /// All processes have received SIGTERM.
     Given,
     /// Likewise, but process 1 of the run's container has no handler for it.
     ///
-    /// The kernel does not let SIGTERM end such a process, and would kill all others if it ended. So it is stopped
-    /// instead, and the run is over when its descendants have ended.
+    /// The kernel does not let SIGTERM end such a process, and would kill all others if it ended.
+    /// So it is stopped instead, and the run is over when its descendants have ended.
     BelowInit { init: pid_t },
 }
 

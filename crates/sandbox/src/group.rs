@@ -1,16 +1,17 @@
-//! Control groups. They limit a slot's memory, CPU time and number of processes, and list all of its processes.
+//! Control groups. They limit a slot's memory, CPU time and number of processes, and list all of
+//! its processes.
 //!
-//! The worker creates one group per slot below its own group (`zg-NODE/SLOT`). The slot process enters it first, and
-//! every process that it starts inherits the membership. The only cost per run is writing a changed limit. A slot
-//! process removes its group when it exits. The worker removes remaining groups when it stops, and again at its next
-//! start.
+//! The worker creates one group per slot below its own group (`zg-NODE/SLOT`). The slot process
+//! enters it first, and every process that it starts inherits the membership. The only cost per run
+//! is writing a changed limit. A slot process removes its group when it exits. The worker removes
+//! remaining groups when it stops, and again at its next start.
 //!
-//! The slots of chunks without a memory limit are in `zg-NODE/shared`, which is limited to the memory that nobody has
-//! reserved.
+//! The slots of chunks without a memory limit are in `zg-NODE/shared`, which is limited to the
+//! memory that nobody has reserved.
 //!
-//! The kernel has two versions: version 1 with a hierarchy for each controller, and version 2 with one hierarchy for
-//! all. In version 2 a group that enables controllers for its children cannot contain processes itself, so the worker
-//! moves to `zg-NODE/worker`.
+//! The kernel has two versions: version 1 with a hierarchy for each controller, and version 2 with
+//! one hierarchy for all. In version 2 a group that enables controllers for its children cannot
+//! contain processes itself, so the worker moves to `zg-NODE/worker`.
 
 mod hierarchy;
 mod limit;
@@ -29,8 +30,8 @@ use hierarchy::{MEMORY, own_group};
 pub(crate) use limit::{CpuTime, Memory, OomScore};
 use limit::{with_path, write};
 
-/// Maximum number of processes and threads in a slot. It suffices for ordinary programs and keeps a fork bomb from
-/// exhausting the machine.
+/// Maximum number of processes and threads in a slot. It suffices for ordinary programs and keeps a
+/// fork bomb from exhausting the machine.
 pub const TASKS_MAX: u32 = 4096;
 /// How long to wait for killed members of a group to end.
 const END_TIME_MAX: Duration = Duration::from_secs(2);
@@ -71,7 +72,8 @@ struct ParentGroup {
 pub struct Group(Vec<PathBuf>);
 
 impl Groups {
-    /// Creates the parent group for the worker `node`, and kills processes that an earlier worker left in it.
+    /// Creates the parent group for the worker `node`, and kills processes that an earlier worker
+    /// left in it.
     pub fn open(node: NodeId) -> io::Result<Groups> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
         let mounts = fs::read_to_string("/proc/self/mountinfo")?;
@@ -179,8 +181,8 @@ impl Groups {
         }
     }
 
-    /// Creates the group of a slot, or resets its limits. Returns `None` if there are no groups. `is_shared` puts it
-    /// into the shared group.
+    /// Creates the group of a slot, or resets its limits. Returns `None` if there are no groups.
+    /// `is_shared` puts it into the shared group.
     pub fn slot(&self, slot: u32, is_shared: bool) -> io::Result<Option<Group>> {
         if self.parents.is_empty() {
             return Ok(None);
@@ -213,7 +215,8 @@ impl Groups {
             }
             let swap = directory.join("memory.swap.max");
             if swap.exists() {
-                // In version 1 the limit covers memory and swap together; in version 2 each has its own.
+                // In version 1 the limit covers memory and swap together; in version 2 each has its
+                // own.
                 fs::write(&swap, "0").map_err(|error| with_path(error, &swap))?;
             }
         }
@@ -231,7 +234,8 @@ impl Drop for Groups {
 }
 
 impl ParentGroup {
-    /// Enables the controller for child groups. Does nothing in version 1, where it is always enabled.
+    /// Enables the controller for child groups. Does nothing in version 1, where it is always
+    /// enabled.
     fn enable(&mut self, base: &Path, controller: &'static str) -> io::Result<()> {
         if !is_version_2(base) {
             return Ok(());
@@ -306,7 +310,8 @@ impl Group {
         self.0.iter().try_for_each(|directory| enter(directory))
     }
 
-    /// Moves this process, the last member, out of the group and removes the group. `worker` has started it.
+    /// Moves this process, the last member, out of the group and removes the group. `worker` has
+    /// started it.
     pub(crate) fn leave(&self, worker: Pid) {
         for directory in &self.0 {
             let Some(parent) = worker_parent(directory) else {
@@ -396,7 +401,8 @@ impl Group {
     }
 }
 
-/// The memory of the group at `directory` and of its child groups that cannot be reclaimed, in bytes.
+/// The memory of the group at `directory` and of its child groups that cannot be reclaimed, in
+/// bytes.
 fn memory_used(directory: &Path) -> Option<u64> {
     let text = fs::read_to_string(directory.join("memory.stat")).ok()?;
     let either =
@@ -417,8 +423,9 @@ fn worker_parent(slot: &Path) -> Option<&Path> {
         .find(|parent| !parent.ends_with(SHARED_GROUP))
 }
 
-/// The groups that the worker itself may be in, given the parent of its slots' groups. If the worker has moved to its
-/// own subgroup, the groups above it accept no processes. If it has not, that subgroup does not exist.
+/// The groups that the worker itself may be in, given the parent of its slots' groups. If the
+/// worker has moved to its own subgroup, the groups above it accept no processes. If it has not,
+/// that subgroup does not exist.
 fn groups_outside(parent: &Path) -> impl Iterator<Item = PathBuf> {
     [
         Some(parent.join(WORKER_GROUP)),
@@ -433,7 +440,8 @@ fn groups_outside(parent: &Path) -> impl Iterator<Item = PathBuf> {
 pub(crate) struct GroupExit(Vec<fs::File>);
 
 impl GroupExit {
-    /// Moves this process out of its slot's group. If that fails, the slot's limits still apply to it.
+    /// Moves this process out of its slot's group. If that fails, the slot's limits still apply to
+    /// it.
     pub(crate) fn leave(&self) {
         for members in &self.0 {
             let _ = write(members, "0");
@@ -450,7 +458,8 @@ fn enter(directory: &Path) -> io::Result<()> {
     fs::write(directory.join(MEMBERS), "0").map_err(|error| with_path(error, directory))
 }
 
-/// Kills all members of the group at `directory` and of its child groups, and removes the groups as far as possible.
+/// Kills all members of the group at `directory` and of its child groups, and removes the groups as
+/// far as possible.
 fn kill_and_remove(directory: &Path) {
     prevent_forks(directory);
     let deadline = now() + END_TIME_MAX;
@@ -475,7 +484,8 @@ fn prevent_forks(directory: &Path) {
     }
 }
 
-/// Kills the members of the group at `directory` and of its child groups. Returns false if there were none.
+/// Kills the members of the group at `directory` and of its child groups. Returns false if there
+/// were none.
 fn kill_members(directory: &Path) -> bool {
     let mut is_any = false;
     for inner in children(directory) {

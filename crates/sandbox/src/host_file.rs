@@ -1,4 +1,5 @@
-//! The files of the worker's machine that a job names as its standard streams. They are opened as the job's user.
+//! The files of the worker's machine that a job names as its standard streams. They are opened as
+//! the job's user.
 
 use std::ffi::{CStr, OsStr};
 use std::os::fd::OwnedFd;
@@ -72,7 +73,8 @@ fn is_plain(file: &OwnedFd) -> Result<bool, Errno> {
     Ok(is_regular && rustix::fs::fstatfs(file)?.f_blocks > 0)
 }
 
-/// The file of `--stderr` of the current run, if it is a plain file. It is the first place where its user looks.
+/// The file of `--stderr` of the current run, if it is a plain file. It is the first place where
+/// its user looks.
 #[derive(Default)]
 pub(crate) struct ErrorFile(Option<OwnedFd>);
 

@@ -1,4 +1,5 @@
-//! Detects the shared memory, semaphores and message queues that a run has left in its IPC namespace.
+//! Detects the shared memory, semaphores and message queues that a run has left in its IPC
+//! namespace.
 
 use std::os::fd::OwnedFd;
 
@@ -39,8 +40,8 @@ impl QueueDirectory {
 
 /// Returns true if this IPC namespace has System V shared memory, semaphores or message queues.
 pub(crate) fn has_ipc_objects() -> bool {
-    // Larger than `shm_info`, `seminfo` and `msginfo`, which the calls write. Their fields `used_ids`, `semusz` and
-    // `msgpool` are the numbers of objects.
+    // Larger than `shm_info`, `seminfo` and `msginfo`, which the calls write. Their fields
+    // `used_ids`, `semusz` and `msgpool` are the numbers of objects.
     let mut info = [0i32; 32];
     // SAFETY: the buffer has room for each of the structures.
     unsafe {

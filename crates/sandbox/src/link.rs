@@ -1,8 +1,9 @@
-//! The worker's end of the link to a slot process: starts the process, sends commands, and receives reports.
+//! The worker's end of the link to a slot process: starts the process, sends commands, and receives
+//! reports.
 //!
-//! Sending and receiving do not block, except in `recv` and `wait_until_ready`. An event loop waits for
-//! [`SlotLink::as_fd`] to be readable (and writable while [`SlotLink::wants_write`]), then calls
-//! [`SlotLink::try_recv`] until it returns `None`.
+//! Sending and receiving do not block, except in `recv` and `wait_until_ready`. An event loop waits
+//! for [`SlotLink::as_fd`] to be readable (and writable while [`SlotLink::wants_write`]), then
+//! calls [`SlotLink::try_recv`] until it returns `None`.
 //! The descriptor is replaced once, when [`SlotLink::is_dying`] becomes true.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -33,11 +34,12 @@ use crate::protocol::{
 
 /// The running executable, even after its file has been replaced by a newer version.
 pub const WORKER_EXECUTABLE: &str = "/proc/self/exe";
-/// The name under which helper processes are started. It selects the worker if the executable is `zg`.
+/// The name under which helper processes are started. It selects the worker if the executable is
+/// `zg`.
 pub const WORKER_NAME: &str = "zg-worker";
 
-/// How long a slot process may take to exit after its link is closed. This is longer than the time that the slot
-/// process itself waits for killed processes.
+/// How long a slot process may take to exit after its link is closed. This is longer than the time
+/// that the slot process itself waits for killed processes.
 const LEAVE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Size of the read buffer in bytes, enough for several reports.
@@ -47,8 +49,8 @@ const READ_SIZE: usize = 1024;
 #[derive(Debug, PartialEq, Eq)]
 pub enum SlotEvent {
     Reported(SlotReport),
-    /// The slot process has died and its run was killed. The unfinished runs will not be reported, and no event
-    /// follows.
+    /// The slot process has died and its run was killed. The unfinished runs will not be reported,
+    /// and no event follows.
     Died {
         unfinished: Vec<u64>,
         status: ExitStatus,
@@ -77,7 +79,8 @@ impl SlotEvent {
     }
 }
 
-/// The link to one slot process. Dropping it kills the current run and waits for the process to exit.
+/// The link to one slot process. Dropping it kills the current run and waits for the process to
+/// exit.
 #[derive(Debug)]
 pub struct SlotLink {
     socket: UnixStream,
@@ -99,8 +102,9 @@ enum LinkState {
     Open,
     /// The slot process has closed the link. Earlier reports may still be unread.
     Closed,
-    /// A thread kills the remaining processes, and closes the other end of `socket` when it is done. This can take
-    /// longer than the worker's heartbeat timeout, for example if a process frees much memory.
+    /// A thread kills the remaining processes, and closes the other end of `socket` when it is
+    /// done. This can take longer than the worker's heartbeat timeout, for example if a process
+    /// frees much memory.
     Dying,
     /// `Died` was returned and the process was reaped.
     Reaped,
@@ -118,7 +122,8 @@ impl SlotLink {
         );
         let memory = group.as_ref().map_or(Ok(None), Group::memory)?;
 
-        // Both ends close on exec. The child receives its end as standard input, and no other open file.
+        // Both ends close on exec. The child receives its end as standard input, and no other open
+        // file.
         let (socket, other) = UnixStream::pair()?;
         socket.set_nonblocking(true)?;
         let child = std::process::Command::new(executable)
@@ -173,8 +178,8 @@ impl SlotLink {
         self.unfinished.is_empty()
     }
 
-    /// Starts a program after all earlier runs have ended. If the link has died, `Died` will include this run. At
-    /// most RUNS_MAX runs may be unfinished.
+    /// Starts a program after all earlier runs have ended. If the link has died, `Died` will
+    /// include this run. At most RUNS_MAX runs may be unfinished.
     pub fn start(&mut self, start: StartProgram) -> Result<(), TooLong> {
         let run = start.run;
         assert!(
@@ -193,8 +198,8 @@ impl SlotLink {
         Ok(())
     }
 
-    /// Starts a session command alongside a run's program. `Joined` reports its start and end, unless the slot process
-    /// dies.
+    /// Starts a session command alongside a run's program. `Joined` reports its start and end,
+    /// unless the slot process dies.
     pub fn join(&mut self, session: u64, start: StartProgram) -> Result<(), TooLong> {
         self.send(&SlotCommand::Join { session, start })
     }
@@ -253,7 +258,8 @@ impl SlotLink {
         self.state == LinkState::Open && !self.outgoing.is_empty()
     }
 
-    /// True if the slot process has closed the link, and `Died` will follow when its processes have ended.
+    /// True if the slot process has closed the link, and `Died` will follow when its processes have
+    /// ended.
     pub fn is_dying(&self) -> bool {
         self.state == LinkState::Dying
     }
@@ -277,7 +283,8 @@ impl SlotLink {
                 | SlotReport::Signaled => (),
                 SlotReport::Exited { run, end, .. } => {
                     self.unfinished.remove(run);
-                    // Reset the count of out-of-memory kills, so that a later `Died` does not report this one again.
+                    // Reset the count of out-of-memory kills, so that a later `Died` does not
+                    // report this one again.
                     if *end == RunEnd::OutOfMemory {
                         self.memory.as_mut().map(Memory::has_killed);
                     }
@@ -444,8 +451,8 @@ impl SlotLink {
     }
 }
 
-/// Kills a slot process and any processes that it has left behind, and waits for it to end. It is not reaped, so its id
-/// cannot be reused by a process or session meanwhile.
+/// Kills a slot process and any processes that it has left behind, and waits for it to end. It is
+/// not reaped, so its id cannot be reused by a process or session meanwhile.
 fn kill_rest(pid: Pid, level: SandboxLevel, group: Option<&Group>) {
     let wait = |options| {
         waitid(

@@ -1,8 +1,9 @@
 //! Makes room in a sandbox for a directory at any absolute path, without changing the machine.
 //!
-//! The path is followed name by name, with the rights of the job's user and without following links. Where the next name
-//! is missing, its parent is covered by a read-only tmpfs, in which the parent's other entries are mounted again. A
-//! directory that the user cannot enter is covered by an empty one. So the user reaches nothing that was closed before.
+//! The path is followed name by name, with the rights of the job's user and without following
+//! links. Where the next name is missing, its parent is covered by a read-only tmpfs, in which the
+//! parent's other entries are mounted again. A directory that the user cannot enter is covered by
+//! an empty one. So the user reaches nothing that was closed before.
 
 use std::ffi::OsStr;
 use std::io;
@@ -79,7 +80,8 @@ impl MountPoints {
             .retain(|cover| std::mem::take(&mut is_root) || is_mounted(cover));
     }
 
-    /// Makes `name` a directory. With `keeps_target`, it shows what a link with this name has led to.
+    /// Makes `name` a directory. With `keeps_target`, it shows what a link with this name has led
+    /// to.
     fn add_directory(
         &mut self,
         parent: &OwnedFd,
@@ -129,7 +131,8 @@ impl MountPoints {
         })
     }
 
-    /// Covers a directory with one that has the same entries, except that `name` is an empty directory.
+    /// Covers a directory with one that has the same entries, except that `name` is an empty
+    /// directory.
     fn cover_keeping_entries(
         &mut self,
         directory: &OwnedFd,

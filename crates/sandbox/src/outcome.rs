@@ -1,11 +1,13 @@
 //! How a run ended, and what it used.
 //!
-//! This is the only module of the crate that the worker's core imports, so it holds plain data only.
+//! This is the only module of the crate that the worker's core imports, so it holds plain data
+//! only.
 
 use std::time::Duration;
 
-/// How long the result of a run is held back, because its worker may be about to receive SIGTERM. Slurm and Kubernetes
-/// signal all processes at once, so a program can end just before its worker notices.
+/// How long the result of a run is held back, because its worker may be about to receive SIGTERM.
+/// Slurm and Kubernetes signal all processes at once, so a program can end just before its worker
+/// notices.
 pub const RESULT_HOLD: Duration = Duration::from_millis(250);
 
 /// How a run's program ended.
@@ -19,7 +21,8 @@ pub enum RunEnd {
     // A record needs one variant without a number.
     #[bilrost(empty)]
     OutOfMemory,
-    /// It was killed because its standard output and error exceeded their limit, or could not be stored.
+    /// It was killed because its standard output and error exceeded their limit, or could not be
+    /// stored.
     #[bilrost(tag(4), message)]
     OutputTooLarge,
     /// The program could not be started: 127 = not found, 126 = not executable.

@@ -1,9 +1,9 @@
 //! The packer: a child of the slot process that copies the files of a run into one file, the pack.
 //!
-//! A program chooses the names of its files, and may replace any of them with a link at any moment. So no privileged
-//! process opens them. The packer runs as the run's user, inside its sandbox if there is one, and has no capabilities
-//! and no descriptors but its own. Whatever it is led to, the program could have read too. Whatever makes it wait
-//! delays only its own slot.
+//! A program chooses the names of its files, and may replace any of them with a link at any moment.
+//! So no privileged process opens them. The packer runs as the run's user, inside its sandbox if
+//! there is one, and has no capabilities and no descriptors but its own. Whatever it is led to, the
+//! program could have read too. Whatever makes it wait delays only its own slot.
 
 mod area;
 mod copy;
@@ -29,8 +29,8 @@ use crate::credentials::Credentials;
 use crate::group::GroupExit;
 pub use manifest::{OUTPUTS_MAX, PackManifest, PackedFile};
 
-/// Asks the packer to stop reading and to name the rest as left out. It is not SIGTERM, which a batch system sends to
-/// all processes at once.
+/// Asks the packer to stop reading and to name the rest as left out. It is not SIGTERM, which a
+/// batch system sends to all processes at once.
 pub(crate) const STOP: Signal = Signal::XCPU;
 
 /// Which files of a run are packed.
@@ -51,7 +51,8 @@ pub enum PackScope {
 pub enum WorkingDirectory {
     /// `/zg/work`.
     Slot,
-    /// This directory of the machine. Other programs may share it, so only declared outputs are taken from it.
+    /// This directory of the machine. Other programs may share it, so only declared outputs are
+    /// taken from it.
     #[bilrost(tag(10), encoding(CText))]
     Machine(CString),
     /// This directory of the run's container. Only declared outputs are taken from it.
@@ -114,15 +115,16 @@ pub(crate) struct PackFiles {
     pub(crate) is_in_sandbox: bool,
 }
 
-/// Starts the packer and returns its process id. It exits with 0 if the pack is complete with its manifest. With
-/// `exit`, it leaves the slot's control group, so that it does not use the memory of a running program.
+/// Starts the packer and returns its process id. It exits with 0 if the pack is complete with its
+/// manifest. With `exit`, it leaves the slot's control group, so that it does not use the memory of
+/// a running program.
 pub(crate) fn start(
     order: &PackOrder,
     files: PackFiles,
     exit: Option<&GroupExit>,
 ) -> io::Result<pid_t> {
-    // SAFETY: the only other thread of a slot process copies streams. The child takes none of its locks, and the C
-    // library keeps the allocator usable after a fork.
+    // SAFETY: the only other thread of a slot process copies streams. The child takes none of its
+    // locks, and the C library keeps the allocator usable after a fork.
     let pid = unsafe { libc::fork() };
     if pid != 0 {
         return if pid < 0 {
@@ -158,7 +160,8 @@ fn confine(user: Option<&Credentials>, files: &PackFiles) -> io::Result<()> {
     if let Some(user) = user {
         user.assume_for_good()?;
     }
-    // Only operators' programs run as root. They can write any file, so their packer has to be able to read it.
+    // Only operators' programs run as root. They can write any file, so their packer has to be able
+    // to read it.
     let kept = if geteuid().is_root() {
         CapabilitySet::DAC_OVERRIDE
     } else {
@@ -179,13 +182,15 @@ fn confine(user: Option<&Credentials>, files: &PackFiles) -> io::Result<()> {
     Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
 }
 
-/// Closes all descriptors except these, and except standard input and output, which are `/dev/null`.
+/// Closes all descriptors except these, and except standard input and output, which are
+/// `/dev/null`.
 fn close_all_but(mut needed: Vec<RawFd>) -> io::Result<()> {
     rustix::stdio::dup2_stderr(rustix::stdio::stdout())?;
     needed.sort_unstable();
     let mut first = 3;
     for end in needed.into_iter().chain([RawFd::MAX]) {
-        // SAFETY: this process ends with `_exit`, so the owners of these descriptors never use them again.
+        // SAFETY: this process ends with `_exit`, so the owners of these descriptors never use them
+        // again.
         if first < end && unsafe { libc::syscall(libc::SYS_close_range, first, end - 1, 0) } < 0 {
             return Err(io::Error::last_os_error());
         }
@@ -194,7 +199,8 @@ fn close_all_but(mut needed: Vec<RawFd>) -> io::Result<()> {
     Ok(())
 }
 
-/// Fails once the packer has received [`STOP`]. Like all signals in a slot process, it is blocked and stays pending.
+/// Fails once the packer has received [`STOP`]. Like all signals in a slot process, it is blocked
+/// and stays pending.
 fn check_time() -> io::Result<()> {
     let mut pending = MaybeUninit::uninit();
     // SAFETY: `sigpending` initialises the set.

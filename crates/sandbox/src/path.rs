@@ -36,7 +36,8 @@ pub(crate) fn open_in_root(
             ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS,
         )
     };
-    // The kernel gives up on `..` if anything on the machine is renamed or mounted at the same moment.
+    // The kernel gives up on `..` if anything on the machine is renamed or mounted at the same
+    // moment.
     std::iter::repeat_with(open)
         .take(100)
         .find(|opened| !matches!(opened, Err(Errno::AGAIN)))

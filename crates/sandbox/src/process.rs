@@ -1,11 +1,14 @@
-//! The main loop of a slot process: receives commands, starts programs, reaps processes, and sends reports.
+//! The main loop of a slot process: receives commands, starts programs, reaps processes, and sends
+//! reports.
 //!
-//! Running a short program costs one read, two pipes, one `clone` and `execve`, calls of `wait4` until no child is left, and
-//! one write. `/proc` is walked only if processes remain after the main process has ended. They are killed before the
-//! end is reported, unless they have time left after a SIGTERM (`grace.rs`).
+//! Running a short program costs one read, two pipes, one `clone` and `execve`, calls of `wait4`
+//! until no child is left, and one write. `/proc` is walked only if processes remain after the main
+//! process has ended. They are killed before the end is reported, unless they have time left after
+//! a SIGTERM (`grace.rs`).
 //!
-//! A program among the inputs is read from their mount while it starts, and no commands are read meanwhile. If its run
-//! is to end while storage is away, the worker fails that read (`worker/src/mount/waiting.rs`), as it does for running programs.
+//! A program among the inputs is read from their mount while it starts, and no commands are read
+//! meanwhile. If its run is to end while storage is away, the worker fails that read
+//! (`worker/src/mount/waiting.rs`), as it does for running programs.
 
 mod end;
 mod start;
@@ -42,22 +45,24 @@ use crate::setup::{READ_SIZE, Terminations, all_signals_but, prepare, receive_se
 use crate::spawn::Launcher;
 use crate::streams::Streams;
 
-/// How long a `Started` report is delayed. If the run ends in that time, both reports are sent together and wake the
-/// worker only once.
+/// How long a `Started` report is delayed. If the run ends in that time, both reports are sent
+/// together and wake the worker only once.
 const STARTED_DELAY: Duration = Duration::from_millis(4);
 
-/// How long the output of a new run stays in its pipes, so that a short run's output is read only once, after it ends.
+/// How long the output of a new run stays in its pipes, so that a short run's output is read only
+/// once, after it ends.
 const OUTPUT_DELAY: Duration = Duration::from_millis(1);
 
 /// Time that the packer has to finish its pack after it was asked to stop.
 const PACKER_STOP_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Interval at which a run is checked for exceeding its memory limit. Polling is needed because the process that the
-/// kernel kills may not be a child of this one, and the rest of the run must not continue without it.
+/// Interval at which a run is checked for exceeding its memory limit. Polling is needed because the
+/// process that the kernel kills may not be a child of this one, and the rest of the run must not
+/// continue without it.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Resource limits that programs inherit from this process. A program that runs as the same user can change the limits
-/// of this process, and with them those of later programs.
+/// Resource limits that programs inherit from this process. A program that runs as the same user
+/// can change the limits of this process, and with them those of later programs.
 const LIMITS: [Resource; 16] = [
     Resource::Cpu,
     Resource::Fsize,
@@ -84,7 +89,8 @@ fn inherited() -> io::Result<Inherited> {
     Ok((LIMITS.map(getrlimit), getpriority_process(None)?))
 }
 
-/// Serves the link on standard input until it closes, then kills all processes it started and removes its group.
+/// Serves the link on standard input until it closes, then kills all processes it started and
+/// removes its group.
 pub fn run() -> ! {
     let worker = rustix::process::getppid();
     let mut group = None;
@@ -98,8 +104,8 @@ pub fn run() -> ! {
     std::process::exit(code)
 }
 
-/// Enters the slot's group and sandbox, and serves the link. With a sandbox, a child process does that, and this one
-/// waits. Returns the exit code.
+/// Enters the slot's group and sandbox, and serves the link. With a sandbox, a child process does
+/// that, and this one waits. Returns the exit code.
 fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
     let mut link = prepare()?;
     let (settings, incoming) = receive_settings(&mut link)?;
@@ -189,19 +195,21 @@ struct SlotProcess {
     streams: Streams,
     error_file: ErrorFile,
     all_cpus: CpuSet,
-    /// A signal mask that blocks everything but SIGCHLD. It is in effect only while the loop waits, so that no child's
-    /// exit is missed.
+    /// A signal mask that blocks everything but SIGCHLD. It is in effect only while the loop waits,
+    /// so that no child's exit is missed.
     waiting_mask: sigset_t,
     incoming: Vec<u8>,
     outgoing: Vec<u8>,
     /// True if `outgoing` must be sent at once. Only `Started` reports may be delayed.
     is_urgent: bool,
     inherited: Inherited,
-    /// True if the last program ran as this process's user, and so could have changed its limits and CPU affinity.
+    /// True if the last program ran as this process's user, and so could have changed its limits
+    /// and CPU affinity.
     is_exposed: bool,
     /// The CPUs that this process is restricted to; empty = all.
     cpus: Vec<u32>,
-    /// True once a program has changed settings that the next one would inherit. Only a new slot process can undo that.
+    /// True once a program has changed settings that the next one would inherit. Only a new slot
+    /// process can undo that.
     is_spoiled: bool,
     running: Option<RunningProgram>,
     packer: Option<RunningPacker>,
@@ -333,8 +341,8 @@ impl SlotProcess {
             .find_map(|(applies, timeout)| applies.then_some(timeout))
     }
 
-    /// Waits until the link is readable, a child ends, output cannot be stored, or the timeout expires. Returns whether
-    /// the link is readable, and whether SIGTERM is pending.
+    /// Waits until the link is readable, a child ends, output cannot be stored, or the timeout
+    /// expires. Returns whether the link is readable, and whether SIGTERM is pending.
     fn wait(&self, for_link: bool, timeout: Option<Duration>) -> io::Result<[bool; 2]> {
         let pollfd = |fd| libc::pollfd {
             fd,
@@ -373,7 +381,8 @@ impl SlotProcess {
         Ok([files[0].revents != 0, files[1].revents != 0])
     }
 
-    /// Reads once and executes all complete commands. Returns false if the worker has closed the link.
+    /// Reads once and executes all complete commands. Returns false if the worker has closed the
+    /// link.
     fn receive(&mut self) -> io::Result<bool> {
         let mut bytes = [0; READ_SIZE];
         match self.link.read(&mut bytes) {
@@ -472,7 +481,8 @@ impl SlotProcess {
             if self.packer.is_some() || is_live != self.running.is_some() {
                 return Err(io::Error::other("the run has ended"));
             }
-            // Leaving a control group takes milliseconds, so after a run its limit is lifted instead.
+            // Leaving a control group takes milliseconds, so after a run its limit is lifted
+            // instead.
             if let Some(memory) = self.memory.as_mut().filter(|_| !is_live) {
                 memory.limit(None)?;
             }
@@ -504,7 +514,8 @@ impl SlotProcess {
         }
     }
 
-    /// Kills the packer without waiting for it: it may be stuck on a file system that does not answer.
+    /// Kills the packer without waiting for it: it may be stuck on a file system that does not
+    /// answer.
     fn kill_packer(&mut self) {
         let Some(packer) = self.packer.take() else {
             return;
@@ -592,8 +603,8 @@ impl SlotProcess {
         report.append_to(&mut self.outgoing);
     }
 
-    /// Sends all queued reports. Returns false if the worker has closed the link. Never blocks: with at most RUNS_MAX
-    /// runs, the reports always fit into the socket buffer.
+    /// Sends all queued reports. Returns false if the worker has closed the link. Never blocks:
+    /// with at most RUNS_MAX runs, the reports always fit into the socket buffer.
     fn flush(&mut self) -> io::Result<bool> {
         let sent = self.link.write_all(&self.outgoing);
         self.outgoing.clear();

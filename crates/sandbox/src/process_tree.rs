@@ -1,8 +1,9 @@
 //! Finds and signals the descendants of a slot process.
 //!
-//! Processes come and go while `/proc` is read. Therefore a signal is sent only to a process that still has the
-//! parent it was found under, the tree counts as complete only when another walk finds no new process, and processes
-//! are stopped before they are killed so that they cannot fork meanwhile.
+//! Processes come and go while `/proc` is read. Therefore a signal is sent only to a process that
+//! still has the parent it was found under, the tree counts as complete only when another walk
+//! finds no new process, and processes are stopped before they are killed so that they cannot fork
+//! meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,12 +13,12 @@ use std::path::Path;
 use libc::pid_t;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 
-/// Maximum number of walks over a growing process tree. Each walk stops all processes that it finds, so another walk is
-/// needed only if a program forks faster than it is stopped.
+/// Maximum number of walks over a growing process tree. Each walk stops all processes that it
+/// finds, so another walk is needed only if a program forks faster than it is stopped.
 const STOP_PASSES_MAX: u32 = 64;
 
-/// Maximum number of ancestors to follow from a process. It also guarantees that the walk ends while processes come and
-/// go.
+/// Maximum number of ancestors to follow from a process. It also guarantees that the walk ends
+/// while processes come and go.
 const GENERATIONS_MAX: u32 = 10_000;
 
 /// Processes, each with the parent it was found under.
@@ -48,9 +49,10 @@ pub(crate) fn descendants(root: pid_t) -> ProcessTree {
     tree
 }
 
-/// Returns the disk space on `device` used by deleted files that descendants of `root` have open, in bytes. Walking
-/// directories does not find these files, and they are freed when the last process closes them. Files in a
-/// container's overlay count too: they are on the same disk, but have the device number of the overlay.
+/// Returns the disk space on `device` used by deleted files that descendants of `root` have open,
+/// in bytes. Walking directories does not find these files, and they are freed when the last
+/// process closes them. Files in a container's overlay count too: they are on the same disk, but
+/// have the device number of the overlay.
 pub(crate) fn deleted_open_bytes(root: pid_t, device: u64) -> u64 {
     let mut seen = BTreeSet::new();
     let mut held = 0;
@@ -75,8 +77,9 @@ pub(crate) fn deleted_open_bytes(root: pid_t, device: u64) -> u64 {
     held
 }
 
-/// Returns the memory that descendants of this process use, in bytes. The result is a cheap estimate that counts shared
-/// memory once per process. If the estimate exceeds `limit`, the exact usage is returned instead.
+/// Returns the memory that descendants of this process use, in bytes. The result is a cheap
+/// estimate that counts shared memory once per process. If the estimate exceeds `limit`, the exact
+/// usage is returned instead.
 pub(crate) fn memory_bytes(limit: u64) -> u64 {
     let processes: Vec<pid_t> = descendants(own_pid()).into_keys().collect();
     // A process that has ended uses none.
@@ -139,12 +142,13 @@ pub(crate) fn signal(tree: &ProcessTree, signal: Signal) {
     }
 }
 
-/// Kills all descendants of this process except `spared`, and returns those it found. The caller reaps them, and
-/// repeats the call until it finds none.
+/// Kills all descendants of this process except `spared`, and returns those it found. The caller
+/// reaps them, and repeats the call until it finds none.
 pub(crate) fn kill_descendants(spared: &ProcessTree) -> ProcessTree {
     let root = own_pid();
     let mut found = ProcessTree::new();
-    // A stopped process cannot fork, so this catches up with a program that forks faster than it is killed.
+    // A stopped process cannot fork, so this catches up with a program that forks faster than it is
+    // killed.
     for _ in 0..STOP_PASSES_MAX {
         let mut fresh = descendants(root);
         fresh.retain(|pid, _| !found.contains_key(pid) && !spared.contains_key(pid));
@@ -158,8 +162,8 @@ pub(crate) fn kill_descendants(spared: &ProcessTree) -> ProcessTree {
     found
 }
 
-/// Kills all processes of a session after its slot process has died. Processes that created a session of their own
-/// escape.
+/// Kills all processes of a session after its slot process has died. Processes that created a
+/// session of their own escape.
 pub(crate) fn kill_session(session: pid_t) {
     for _ in 0..STOP_PASSES_MAX {
         let mut members = all_processes();
@@ -220,7 +224,8 @@ pub(crate) fn is_alive(pid: pid_t) -> bool {
     stat_of(pid).is_some_and(|stat| !matches!(stat.state, b'Z' | b'X'))
 }
 
-/// True if the signal is in a set of the process, such as `SigCgt:` for the signals that it handles.
+/// True if the signal is in a set of the process, such as `SigCgt:` for the signals that it
+/// handles.
 pub(crate) fn has_signal(pid: pid_t, field: &str, signal: Signal) -> bool {
     let set = status_field(pid, field).and_then(|set| u64::from_str_radix(set.trim(), 16).ok());
     set.is_some_and(|set| set >> (signal.as_raw() - 1) & 1 == 1)
@@ -290,7 +295,8 @@ fn stat_of(pid: pid_t) -> Option<ProcessStat> {
 }
 
 fn parse_stat(line: &[u8]) -> Option<ProcessStat> {
-    // The second field is the program's name in parentheses, which may itself contain parentheses and spaces.
+    // The second field is the program's name in parentheses, which may itself contain parentheses
+    // and spaces.
     let name_end = line.iter().rposition(|byte| *byte == b')')?;
     let mut fields = std::str::from_utf8(&line[name_end + 1..])
         .ok()?
@@ -316,8 +322,9 @@ fn signal_one(pid: pid_t, parent: pid_t, signal: Signal) {
     let Ok(handle) = pidfd_open(id, PidfdFlags::empty()) else {
         return;
     };
-    // The id may have been reused by another process since it was found. The handle refers to its current owner, which
-    // is the right process if it still has the same parent, or became our child because that parent died.
+    // The id may have been reused by another process since it was found. The handle refers to its
+    // current owner, which is the right process if it still has the same parent, or became our
+    // child because that parent died.
     if stat_of(pid).is_some_and(|stat| stat.parent == parent || stat.parent == own_pid()) {
         let _ = pidfd_send_signal(handle, signal);
     }

@@ -1,6 +1,7 @@
 //! Commands from the worker to a slot process, reports back, and their encoding.
 //!
-//! The link is a socket pair. Each frame is a little-endian `u32` length, followed by that many bytes of a record.
+//! The link is a socket pair. Each frame is a little-endian `u32` length, followed by that many
+//! bytes of a record.
 
 use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;
@@ -13,7 +14,8 @@ use crate::credentials::Credentials;
 use crate::outcome::{RunEnd, Usage};
 use crate::pack::PackOrder;
 
-/// Maximum size of a frame in bytes. The kernel accepts at most 6 MiB of arguments and environment together.
+/// Maximum size of a frame in bytes. The kernel accepts at most 6 MiB of arguments and environment
+/// together.
 pub const FRAME_SIZE_MAX: usize = 8 * 1024 * 1024;
 
 /// Runs that a slot process accepts at once: the current one and those waiting for it.
@@ -22,8 +24,8 @@ pub const RUNS_MAX: usize = 4;
 /// Maximum length of the message in a `Failed` report, in bytes.
 pub const MESSAGE_SIZE_MAX: usize = 512;
 
-/// The `errno` reported if a start failed because the Docker Engine is unavailable. The engine is likely to come back,
-/// but not immediately.
+/// The `errno` reported if a start failed because the Docker Engine is unavailable. The engine is
+/// likely to come back, but not immediately.
 pub const ENGINE_AWAY: i32 = libc::EHOSTDOWN;
 
 /// Size of a frame's length field.
@@ -48,13 +50,15 @@ pub struct SlotSettings {
     pub is_foreign: bool,
 }
 
-/// The command to start a program. Paths are paths on the machine, unless a field says that the program sees them.
+/// The command to start a program. Paths are paths on the machine, unless a field says that the
+/// program sees them.
 #[derive(Clone, Debug, PartialEq, Eq, Default, bilrost::Message)]
 pub struct StartProgram {
     /// Number of the run. A link reuses it only after the run was reported as failed.
     #[bilrost(1)]
     pub run: u64,
-    /// A path that the program sees, or a name to look up in the `PATH` of `variables`, as a shell does.
+    /// A path that the program sees, or a name to look up in the `PATH` of `variables`, as a shell
+    /// does.
     #[bilrost(tag(2), encoding(CText))]
     pub program: CString,
     /// The complete `argv`, including `argv[0]`.
@@ -96,20 +100,21 @@ pub struct StartProgram {
     /// The user of the run; `None` = the user of the slot process.
     #[bilrost(15)]
     pub user: Option<Credentials>,
-    /// True if `program` is a container runtime. It runs as the user of the slot process, and starts the run's program
-    /// as `user`. It gets only pipes for standard output and error.
+    /// True if `program` is a container runtime. It runs as the user of the slot process, and
+    /// starts the run's program as `user`. It gets only pipes for standard output and error.
     #[bilrost(16)]
     pub is_runtime: bool,
     /// Incremented whenever the worker changes the slot's directory.
     #[bilrost(17)]
     pub changes: u64,
-    /// For a run in a container, a directory that contains `lower`, `points`, `upper`, `work` and `root`.
-    /// The program (the container runtime) starts in this directory, with an overlay mounted at `root`. `lower`
-    /// and `points` are the read-only layers, and changes go to `upper`.
+    /// For a run in a container, a directory that contains `lower`, `points`, `upper`, `work` and
+    /// `root`. The program (the container runtime) starts in this directory, with an overlay
+    /// mounted at `root`. `lower` and `points` are the read-only layers, and changes go to `upper`.
     #[bilrost(tag(18), encoding(CText))]
     pub container: Option<CString>,
-    /// The `argv` of a command that removes the run's leftovers outside this slot, or empty. It runs after all
-    /// processes of the run have ended, for whatever reason, and before the end is reported.
+    /// The `argv` of a command that removes the run's leftovers outside this slot, or empty. It
+    /// runs after all processes of the run have ended, for whatever reason, and before the end is
+    /// reported.
     #[bilrost(tag(19), encoding(unpacked<CText>))]
     pub sweeper: Vec<CString>,
     /// Memory limit for all processes of the run together, in bytes.
@@ -121,7 +126,8 @@ pub struct StartProgram {
     /// Numbers of the CPUs that the program may use; empty = all.
     #[bilrost(tag(22), encoding(packed))]
     pub cpus: Vec<u32>,
-    /// Limit on the program's CPU time, in thousandths of a CPU. Enforced by the slot's control group.
+    /// Limit on the program's CPU time, in thousandths of a CPU. Enforced by the slot's control
+    /// group.
     #[bilrost(23)]
     pub cpus_milli: u32,
     /// The directory of inputs that contains `stdin`. No link is followed below it.
@@ -147,8 +153,8 @@ pub struct StartProgram {
 /// A directory that programs see at an absolute path.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct ShownDirectory {
-    /// The directory of inputs that contains `source`, which is then read-only. No link is followed below it. `None` =
-    /// `source` is a path in the sandbox.
+    /// The directory of inputs that contains `source`, which is then read-only. No link is followed
+    /// below it. `None` = `source` is a path in the sandbox.
     #[bilrost(tag(1), encoding(CText))]
     pub files: Option<CString>,
     #[bilrost(tag(2), encoding(CText))]
@@ -166,16 +172,16 @@ pub enum SlotCommand {
     /// Start this program as soon as all earlier runs have ended.
     #[bilrost(2)]
     Start(StartProgram),
-    /// Send SIGTERM to all processes of a run, which then lasts until the last of them has ended. A waiting run is
-    /// dropped. `notice` is first appended to the run's `stderr_file`.
+    /// Send SIGTERM to all processes of a run, which then lasts until the last of them has ended. A
+    /// waiting run is dropped. `notice` is first appended to the run's `stderr_file`.
     #[bilrost(tag(3), message)]
     Terminate { run: u64, notice: String },
     /// Send SIGKILL to all processes of a run until none is left. A waiting run is dropped.
     #[bilrost(tag(4), message)]
     Kill { run: u64 },
-    /// Start a session command alongside the program of `start.run`. It reads `start.stdin` and writes to
-    /// `start.stdout` and `start.stderr`, or uses `stdin` as its terminal if these are empty. It ends with the run at
-    /// the latest.
+    /// Start a session command alongside the program of `start.run`. It reads `start.stdin` and
+    /// writes to `start.stdout` and `start.stderr`, or uses `stdin` as its terminal if these are
+    /// empty. It ends with the run at the latest.
     #[bilrost(tag(5), message)]
     Join { session: u64, start: StartProgram },
     /// Kill a session command and its process group.
@@ -189,7 +195,8 @@ pub enum SlotCommand {
         number: u8,
         target: wire::SignalTarget,
     },
-    /// Copy the files of the run that has just ended, or of the current run, into a pack. Answered by `Packed`.
+    /// Copy the files of the run that has just ended, or of the current run, into a pack. Answered
+    /// by `Packed`.
     #[bilrost(8)]
     Pack(PackOrder),
     /// Make the packer finish its pack with the files that it has read so far.
@@ -197,22 +204,25 @@ pub enum SlotCommand {
     StopPack { number: u64 },
 }
 
-/// A report from a slot process to the worker: `Ready` first, then exactly one `Exited` or `Failed` for each run.
+/// A report from a slot process to the worker: `Ready` first, then exactly one `Exited` or `Failed`
+/// for each run.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum SlotReport {
     #[bilrost(tag(1), message)]
     Ready,
-    /// The program has started. If the run ends within a few milliseconds, this is sent together with its end.
+    /// The program has started. If the run ends within a few milliseconds, this is sent together
+    /// with its end.
     #[bilrost(tag(2), message)]
     Started { run: u64, pid: u32 },
-    /// The main process has ended, and no process of the run is left. Never with `RunEnd::NotStarted`.
+    /// The main process has ended, and no process of the run is left. Never with
+    /// `RunEnd::NotStarted`.
     #[bilrost(tag(3), message)]
     Exited {
         run: u64,
         end: RunEnd,
-        /// Usage of all processes of the run. Children of a program that ignores SIGCHLD are missing, because the
-        /// kernel discards their usage. The maximum resident set size is at least that of the slot process, because the
-        /// program starts as a copy of it.
+        /// Usage of all processes of the run. Children of a program that ignores SIGCHLD are
+        /// missing, because the kernel discards their usage. The maximum resident set size is at
+        /// least that of the slot process, because the program starts as a copy of it.
         usage: Usage,
         /// Peak memory of all processes of the run together, if they exceeded its limit.
         memory_peak_bytes: Option<u64>,
@@ -227,11 +237,12 @@ pub enum SlotReport {
         #[bilrost(encoding(varint))]
         exit_code: Option<u8>,
     },
-    /// The packer has ended. `is_interrupted` means that it could not start or was killed, which is no fault of the
-    /// run.
+    /// The packer has ended. `is_interrupted` means that it could not start or was killed, which is
+    /// no fault of the run.
     #[bilrost(tag(6), message)]
     Packed { number: u64, is_interrupted: bool },
-    /// The slot has received SIGTERM from outside its sandbox, so the worker is probably being stopped.
+    /// The slot has received SIGTERM from outside its sandbox, so the worker is probably being
+    /// stopped.
     #[bilrost(tag(7), message)]
     Signaled,
 }
@@ -242,7 +253,8 @@ pub struct StartError {
     /// As in a shell: 127 if the program does not exist, 126 otherwise.
     #[bilrost(tag(1), encoding(varint))]
     pub exit_code: u8,
-    /// The system's error number. EAGAIN, ENOMEM and ENOSPC are problems of this machine rather than of the program.
+    /// The system's error number. EAGAIN, ENOMEM and ENOSPC are problems of this machine rather
+    /// than of the program.
     #[bilrost(2)]
     pub errno: i32,
     #[bilrost(3)]
@@ -276,8 +288,8 @@ pub struct TooLong {
 #[error("malformed frame on a slot's link")]
 pub struct Malformed;
 
-/// Returns the body of the first complete frame in `buffer`, or `None` if it is incomplete. The frame occupies
-/// [`frame_size`] bytes.
+/// Returns the body of the first complete frame in `buffer`, or `None` if it is incomplete. The
+/// frame occupies [`frame_size`] bytes.
 pub(crate) fn first_frame(buffer: &[u8]) -> Result<Option<&[u8]>, Malformed> {
     let Some(length) = buffer.first_chunk::<LENGTH_SIZE>() else {
         return Ok(None);
@@ -312,7 +324,8 @@ impl SlotCommand {
         Ok(())
     }
 
-    /// Decodes the body of one frame. Both ends of a link are the same program, so there are no unknown fields.
+    /// Decodes the body of one frame. Both ends of a link are the same program, so there are no
+    /// unknown fields.
     pub fn decode(body: &[u8]) -> Result<SlotCommand, Malformed> {
         Self::from_record_lenient(body).map_err(|_| Malformed)
     }

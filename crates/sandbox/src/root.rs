@@ -18,7 +18,8 @@ use crate::path::{PRIVATE, SLOT, descriptor_path, failed, open_path};
 
 /// The machine's root directory in a sandbox.
 pub(crate) const HOST: &str = "/.host";
-/// The new root directory is assembled here, because programs do not see the machine's `/tmp` anyway.
+/// The new root directory is assembled here, because programs do not see the machine's `/tmp`
+/// anyway.
 const NEW_ROOT: &str = "/tmp";
 
 pub(crate) fn unshare(level: SandboxLevel, is_foreign: bool) -> io::Result<()> {
@@ -60,7 +61,8 @@ pub(crate) fn make_root(
     memory_directories: &[PathBuf],
     is_foreign: bool,
 ) -> io::Result<OwnedFd> {
-    // Later mounts on the machine also appear in the sandbox, but mounts in the sandbox do not appear on the machine.
+    // Later mounts on the machine also appear in the sandbox, but mounts in the sandbox do not
+    // appear on the machine.
     mount_change(
         "/",
         MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM,
@@ -98,7 +100,8 @@ pub(crate) fn make_root(
     Ok(host)
 }
 
-/// Mounts the file systems of which each sandbox has its own: processes, shared memory and terminals.
+/// Mounts the file systems of which each sandbox has its own: processes, shared memory and
+/// terminals.
 fn mount_private(root: &Path, memory_directories: &[PathBuf]) -> io::Result<()> {
     fs::create_dir(root.join("proc"))?;
     mount(
@@ -131,7 +134,8 @@ fn mount_private(root: &Path, memory_directories: &[PathBuf]) -> io::Result<()> 
     Ok(())
 }
 
-/// Hides block devices: a program that runs as root could read the cluster's files from the raw disk.
+/// Hides block devices: a program that runs as root could read the cluster's files from the raw
+/// disk.
 fn hide_block_devices(root: &Path) -> io::Result<()> {
     for directory in ["dev", "dev/mapper"] {
         for device in fs::read_dir(root.join(directory))
@@ -149,7 +153,8 @@ fn hide_block_devices(root: &Path) -> io::Result<()> {
 
 /// Makes control groups read-only, or a program that runs as root could raise its own limits.
 fn protect_groups(root: &Path) {
-    // Version 2 has one mount point and version 1 has one per controller. Remounting any other path fails harmlessly.
+    // Version 2 has one mount point and version 1 has one per controller. Remounting any other path
+    // fails harmlessly.
     let groups = root.join("sys/fs/cgroup");
     let controllers = fs::read_dir(&groups)
         .into_iter()
@@ -165,7 +170,8 @@ fn protect_groups(root: &Path) {
     }
 }
 
-/// Makes the directories of the machine appear in the new root directory, except those that are private to a sandbox.
+/// Makes the directories of the machine appear in the new root directory, except those that are
+/// private to a sandbox.
 fn show_machine(root: &Path) -> io::Result<()> {
     show_directory(Path::new("/"), root, &["proc", "tmp", "var", "zg"])?;
     if fs::symlink_metadata("/var").is_ok_and(|var| var.is_dir()) {
@@ -198,7 +204,8 @@ fn show_directory(directory: &Path, root: &Path, skipped: &[&str]) -> io::Result
         }
 
         if let Err(error) = mount_bind_recursive(&from, &to) {
-            // For example, a file server does not respond. Programs that do not need it can still run.
+            // For example, a file server does not respond. Programs that do not need it can still
+            // run.
             eprintln!(
                 "zg-worker slot: cannot show {} in the sandbox: {error}",
                 from.display()

@@ -1,8 +1,9 @@
 //! The sandbox of a slot: its own root directory, process ids and shared memory.
 //!
-//! A slot process sets it up once, before it starts programs. It becomes process 1 of a new PID namespace, so no
-//! program outlives it or sees processes of other slots. Its root directory is a small tmpfs in which the machine's
-//! directories appear, except for `/tmp` and the files of the cluster:
+//! A slot process sets it up once, before it starts programs. It becomes process 1 of a new PID
+//! namespace, so no program outlives it or sees processes of other slots. Its root directory is a
+//! small tmpfs in which the machine's directories appear, except for `/tmp` and the files of the
+//! cluster:
 //!
 //! ```text
 //! /zg          the slot's directory: work/, out/, tmp/, and the mount points in/, bin/ and prev/
@@ -12,17 +13,19 @@
 //! /.host       the machine's root directory, hidden below an empty one; only the slot process has it open
 //! ```
 //!
-//! For a job with inputs, the slot process also mounts an overlay at `/zg`. It shows the inputs in `/zg/work`. Files
-//! that a program writes go to the slot's directory. To start programs quickly, the overlay stays mounted for the next
-//! run of the same job, unless something was written.
+//! For a job with inputs, the slot process also mounts an overlay at `/zg`. It shows the inputs in
+//! `/zg/work`. Files that a program writes go to the slot's directory. To start programs quickly,
+//! the overlay stays mounted for the next run of the same job, unless something was written.
 //!
-//! A job may also show its working directory and its software at the paths that they have on its user's machine
-//! (`mount_point.rs`). None of these is a directory from which this process reads anything (`wire::job::can_be_covered`).
+//! A job may also show its working directory and its software at the paths that they have on its
+//! user's machine (`mount_point.rs`). None of these is a directory from which this process reads
+//! anything (`wire::job::can_be_covered`).
 //!
 //! The sandbox for jobs of other accounts shows much less of the machine (`foreign.rs`).
 //!
-//! Root has all privileges that the setup needs. Other users get them in a user namespace that maps only their own id.
-//! Programs must not keep these privileges: with `CAP_SYS_ADMIN` they could uncover `/.host`.
+//! Root has all privileges that the setup needs. Other users get them in a user namespace that maps
+//! only their own id. Programs must not keep these privileges: with `CAP_SYS_ADMIN` they could
+//! uncover `/.host`.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, OsStr};
@@ -65,8 +68,8 @@ const TMP_DIRECTORIES: [&str; 2] = ["/tmp", "/var/tmp"];
 /// Process ids below this are not used again after the ids have wrapped around.
 const PID_MIN: u32 = 300;
 
-/// Capabilities dropped for programs that run as root, which could use them to leave the sandbox or control the
-/// machine.
+/// Capabilities dropped for programs that run as root, which could use them to leave the sandbox or
+/// control the machine.
 const DROPPED: &[CapabilitySet] = &[
     CapabilitySet::SYS_ADMIN,
     CapabilitySet::SYS_PTRACE,
@@ -92,7 +95,8 @@ const DROPPED: &[CapabilitySet] = &[
     reason = "there is one value, which is used at once"
 )]
 pub(crate) enum Entered {
-    /// The original process. Its child is process 1 of the sandbox: once it has ended, no process is left there.
+    /// The original process. Its child is process 1 of the sandbox: once it has ended, no process
+    /// is left there.
     Outside(Pid),
     /// Process 1 of the sandbox, or the original process at level `none`.
     Inside(Sandbox),
@@ -108,7 +112,8 @@ pub(crate) struct Sandbox {
     /// The machine's root directory; `None` at level `none`.
     host: Option<OwnedFd>,
     queues: Option<QueueDirectory>,
-    /// The file that sets the last process id, and the number of ids. `None` if the kernel has no such file.
+    /// The file that sets the last process id, and the number of ids. `None` if the kernel has no
+    /// such file.
     pids: Option<(fs::File, u32)>,
     /// Device and inode of the files that cover `USER_FILES`.
     user_files: Option<[(u64, u64); 2]>,
@@ -117,8 +122,8 @@ pub(crate) struct Sandbox {
     /// Snapshot of them when they were last empty.
     memory_state: Option<Snapshot>,
     view: SandboxMounts,
-    /// The root directories of the mounts for `view`, in the order in which they were mounted. A path would not do: a
-    /// program could make it lead to another mount.
+    /// The root directories of the mounts for `view`, in the order in which they were mounted. A
+    /// path would not do: a program could make it lead to another mount.
     mounted: Vec<OwnedFd>,
     points: MountPoints,
 }
@@ -132,8 +137,8 @@ struct SandboxMounts {
     host_tmp: bool,
     shown: Vec<ShownDirectory>,
     denied_devices: Vec<CString>,
-    /// `StartProgram::changes`, or 0 without inputs. An overlay must be mounted again after the worker has changed the
-    /// slot's directory below it.
+    /// `StartProgram::changes`, or 0 without inputs. An overlay must be mounted again after the
+    /// worker has changed the slot's directory below it.
     changes: u64,
 }
 
@@ -171,7 +176,8 @@ impl Sandbox {
         }
 
         unshare(*level, *is_foreign)?;
-        // SAFETY: this process has one thread, so no other one can hold a lock that the child would wait for.
+        // SAFETY: this process has one thread, so no other one can hold a lock that the child would
+        // wait for.
         let child = unsafe { libc::fork() };
         if child < 0 {
             return Err(io::Error::last_os_error());
@@ -212,8 +218,9 @@ impl Sandbox {
         }
     }
 
-    /// Opens a path of the machine that a job has named. The caller has taken on the job's user. The call does not wait
-    /// for a pipe or a lease, and follows no link to the open files of a process.
+    /// Opens a path of the machine that a job has named. The caller has taken on the job's user.
+    /// The call does not wait for a pipe or a lease, and follows no link to the open files of a
+    /// process.
     pub(crate) fn open_for_job(&self, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
         let flags = flags | OFlags::CLOEXEC;
         let flags = if flags.contains(OFlags::PATH) {
@@ -238,7 +245,8 @@ impl Sandbox {
         }
     }
 
-    /// Opens a path below a directory of inputs. The job has chosen the links in there, so none is followed.
+    /// Opens a path below a directory of inputs. The job has chosen the links in there, so none is
+    /// followed.
     pub(crate) fn open_input(
         &self,
         files: &CStr,
@@ -290,8 +298,8 @@ impl Sandbox {
         })
     }
 
-    /// Makes the next process id a random one. Every sandbox counts for itself, and programs use their ids to name
-    /// temporary files in shared directories, or as seeds.
+    /// Makes the next process id a random one. Every sandbox counts for itself, and programs use
+    /// their ids to name temporary files in shared directories, or as seeds.
     fn shuffle_pids(&self) {
         let Some((last, count)) = &self.pids else {
             return;
@@ -303,8 +311,8 @@ impl Sandbox {
         }
     }
 
-    /// Covers the user database with a copy that has this user. The kernel removes such a mount whenever the machine's
-    /// file is replaced, so each run checks for it.
+    /// Covers the user database with a copy that has this user. The kernel removes such a mount
+    /// whenever the machine's file is replaced, so each run checks for it.
     fn add_user(&mut self, user: &Credentials) -> io::Result<()> {
         let identify = || {
             USER_FILES
@@ -364,7 +372,8 @@ impl Sandbox {
         // The machine may have lost a mount point, and with it the mount.
         if self.view != view || !self.has_all_mounts() || !self.are_devices_denied() {
             self.hide()?;
-            // This value matches no real view: if a mount fails, the next run must not reuse the incomplete mounts.
+            // This value matches no real view: if a mount fails, the next run must not reuse the
+            // incomplete mounts.
             self.view = SandboxMounts {
                 changes: u64::MAX,
                 ..SandboxMounts::default()
@@ -466,7 +475,8 @@ impl Sandbox {
         self.view.denied_devices.iter().all(is_denied)
     }
 
-    /// Mounts a directory of the job. `tmps` has those of `TMP_DIRECTORIES` that are mounted so far.
+    /// Mounts a directory of the job. `tmps` has those of `TMP_DIRECTORIES` that are mounted so
+    /// far.
     fn show_directory(
         &mut self,
         shown: &ShownDirectory,
@@ -493,7 +503,8 @@ impl Sandbox {
             }
             Some((tmp, below)) => {
                 if !tmps.contains_key(tmp) {
-                    // Through the link, a program would find another path than its own with `getcwd`.
+                    // Through the link, a program would find another path than its own with
+                    // `getcwd`.
                     let point = self.points.make(root, Path::new(&tmp[1..]), user)?;
                     let mount = mount_point::bind(&open_path(Path::new("/zg/tmp"))?, &point)?;
                     self.mounted.push(mount.try_clone()?);
@@ -543,8 +554,9 @@ impl Sandbox {
         })
     }
 
-    /// Mounts a directory of the machine if the private `/tmp` would hide it, and returns whether it did. If the
-    /// directory is missing or forbidden, the error is reported when the program starts.
+    /// Mounts a directory of the machine if the private `/tmp` would hide it, and returns whether
+    /// it did. If the directory is missing or forbidden, the error is reported when the program
+    /// starts.
     fn show_below_tmp(&mut self, directory: &Path, user: Option<&Credentials>) -> io::Result<bool> {
         let acting = AsUser::of(user)?;
         let found = match self.open_for_job(directory, OFlags::PATH | OFlags::DIRECTORY) {
@@ -579,7 +591,8 @@ impl Sandbox {
             io::Error::other(format!("cannot mount {}: {error}", directory.display()))
         })?);
 
-        // Cover the hidden paths inside the directory. These mounts are removed together with the directory's mount.
+        // Cover the hidden paths inside the directory. These mounts are removed together with the
+        // directory's mount.
         for path in self
             .hidden
             .iter()
@@ -624,8 +637,9 @@ impl Sandbox {
         let work = self.on_host(&self.slot.join("overlay"));
         let lower = self.host_path(inputs);
 
-        // `volatile` avoids a sync of the whole disk when it is unmounted: the files need not survive a crash. Without
-        // redirects and metadata-only copies, all changes are ordinary files in the slot's directory.
+        // `volatile` avoids a sync of the whole disk when it is unmounted: the files need not
+        // survive a crash. Without redirects and metadata-only copies, all changes are ordinary
+        // files in the slot's directory.
         let attributes = if self.level == SandboxLevel::User {
             &b",userxattr"[..]
         } else {
@@ -649,8 +663,8 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Removes the mark that the kernel leaves in a volatile overlay. The kernel would refuse to mount a marked overlay
-    /// again, because it may be incomplete after a crash.
+    /// Removes the mark that the kernel leaves in a volatile overlay. The kernel would refuse to
+    /// mount a marked overlay again, because it may be incomplete after a crash.
     fn clear_overlay_mark(&self) -> io::Result<()> {
         let mark = self.on_host(&self.slot.join("overlay/work/incompat/volatile"));
         let removed = fs::remove_file(mark.join("dirty")).and_then(|()| fs::remove_dir(&mark));
@@ -663,8 +677,8 @@ impl Sandbox {
         })
     }
 
-    /// Checks that the slot's file system can store the changes of an overlay. Without this check, jobs with inputs
-    /// would fail later.
+    /// Checks that the slot's file system can store the changes of an overlay. Without this check,
+    /// jobs with inputs would fail later.
     fn try_overlay(&mut self) -> io::Result<()> {
         // Any directory serves as the lower layer.
         self.mount_overlay(&c_path(&self.slot.join("spool")))?;
@@ -675,8 +689,8 @@ impl Sandbox {
         PathBuf::from(OsStr::from_bytes(self.host_path(&c_path(path)).to_bytes()))
     }
 
-    /// Deletes files in `MEMORY_DIRECTORIES`, and the shared memory, semaphores and message queues of the last
-    /// run.
+    /// Deletes files in `MEMORY_DIRECTORIES`, and the shared memory, semaphores and message queues
+    /// of the last run.
     pub(crate) fn clean_memory(&mut self) -> io::Result<()> {
         if self.host.is_none() {
             return Ok(());
@@ -702,8 +716,8 @@ impl Sandbox {
     }
 }
 
-/// Returns the path on the machine of a file that was opened through `HOST`. Returns `None` for other files, which
-/// programs can see anyway.
+/// Returns the path on the machine of a file that was opened through `HOST`. Returns `None` for
+/// other files, which programs can see anyway.
 fn path_on_machine(file: &OwnedFd) -> Option<PathBuf> {
     let path = fs::read_link(descriptor_path(file)).ok()?;
     Some(Path::new("/").join(path.strip_prefix(HOST).ok()?))

@@ -56,22 +56,24 @@ pub fn check_kernel() -> Result<(), UnsupportedKernel> {
         })
 }
 
-/// Turns this new process into a slot process, and returns its link, which it received as standard input.
+/// Turns this new process into a slot process, and returns its link, which it received as standard
+/// input.
 pub(crate) fn prepare() -> io::Result<UnixStream> {
     isolate_from_signals()?;
     // The worker opens files with close-on-exec, but a library that it uses might not.
     // SAFETY: this process has not opened a file yet, so no owner of one loses it.
     check(unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) } as i32)?;
 
-    // A separate session shields this process from terminal signals meant for the worker. Fails only if this process
-    // already leads a process group, which has the same effect.
+    // A separate session shields this process from terminal signals meant for the worker. Fails
+    // only if this process already leads a process group, which has the same effect.
     let _ = setsid();
     set_child_subreaper(Some(getpid()))?;
     rustix::thread::set_name(c"zg-slot")?;
     // A failure is harmless.
     let _ = nice(NICENESS);
 
-    // Keys in the worker's session keyring would pass from one account to the next. Without keyrings, this fails.
+    // Keys in the worker's session keyring would pass from one account to the next. Without
+    // keyrings, this fails.
     // SAFETY: a null name is valid, and means a new keyring.
     unsafe {
         libc::syscall(
@@ -88,8 +90,8 @@ pub(crate) fn prepare() -> io::Result<UnixStream> {
     dup2_stdin(&null)?;
     dup2_stdout(&null)?;
 
-    // If the kernel schedules tasks by session (autogroup), a process's niceness counts only within its session, so the
-    // session's niceness must be set too. Other kernels do not have this file.
+    // If the kernel schedules tasks by session (autogroup), a process's niceness counts only within
+    // its session, so the session's niceness must be set too. Other kernels do not have this file.
     let _ = std::fs::write("/proc/self/autogroup", NICENESS.to_string());
     Ok(UnixStream::from(link))
 }
@@ -124,7 +126,8 @@ impl Terminations {
         }
     }
 
-    /// Takes a pending SIGTERM. Returns true if it came from outside the sandbox, where no program runs.
+    /// Takes a pending SIGTERM. Returns true if it came from outside the sandbox, where no program
+    /// runs.
     pub(crate) fn take(&self) -> bool {
         // SAFETY: the structure consists of integers, and the call writes at most its size.
         unsafe {
@@ -181,13 +184,14 @@ pub(crate) fn receive_settings(link: &mut UnixStream) -> io::Result<(SlotSetting
     }
 }
 
-/// Blocks all signals and resets their actions. A service manager that signals the whole service must not end slots
-/// before the worker has drained them, and programs must start without ignored signals.
+/// Blocks all signals and resets their actions. A service manager that signals the whole service
+/// must not end slots before the worker has drained them, and programs must start without ignored
+/// signals.
 fn isolate_from_signals() -> io::Result<()> {
     extern "C" fn wake(_signal: i32) {}
     let all = all_signals_but(None);
-    // SAFETY: the handler does nothing, so it may run anywhere; the sets outlive the calls; a zeroed `sigaction` is
-    // valid. The calls for signals that cannot be changed fail harmlessly.
+    // SAFETY: the handler does nothing, so it may run anywhere; the sets outlive the calls; a
+    // zeroed `sigaction` is valid. The calls for signals that cannot be changed fail harmlessly.
     unsafe {
         check(libc::sigprocmask(
             libc::SIG_SETMASK,

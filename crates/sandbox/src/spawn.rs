@@ -1,8 +1,9 @@
 //! Starts a program, and reports failures as a shell does.
 //!
-//! As with `posix_spawn`, the child shares the caller's memory until the program is executed, so the cost does not depend
-//! on the size of the caller. `posix_spawn` itself can change the directory and close descriptors only since glibc 2.34,
-//! and `std::process::Command` passes on the caller's signal mask, in which a slot process blocks all signals.
+//! As with `posix_spawn`, the child shares the caller's memory until the program is executed, so
+//! the cost does not depend on the size of the caller. `posix_spawn` itself can change the
+//! directory and close descriptors only since glibc 2.34, and `std::process::Command` passes on the
+//! caller's signal mask, in which a slot process blocks all signals.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -49,10 +50,11 @@ pub(crate) fn not_startable(what: &str, path: &CStr, errno: Errno) -> StartError
     }
 }
 
-/// Starts programs in a new process group or session, and with no blocked signals. All signals already have their
-/// default actions in the slot process.
+/// Starts programs in a new process group or session, and with no blocked signals. All signals
+/// already have their default actions in the slot process.
 pub(crate) struct Launcher {
-    /// True if each program leads a new session, controlled by the terminal on its standard streams.
+    /// True if each program leads a new session, controlled by the terminal on its standard
+    /// streams.
     pub(crate) has_terminal: bool,
 }
 
@@ -124,8 +126,8 @@ impl Launcher {
         started.map_err(|errno| explain(start, errno))
     }
 
-    /// Starts `arguments[0]` with no environment and no standard streams except standard error. `WORKER_NAME` stands for
-    /// the worker's own executable.
+    /// Starts `arguments[0]` with no environment and no standard streams except standard error.
+    /// `WORKER_NAME` stands for the worker's own executable.
     pub(crate) fn launch_plain(&self, arguments: &[CString]) -> Result<pid_t, Errno> {
         let null = || rustix::fs::open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty());
         let files = [null()?, null()?, fcntl_dupfd_cloexec(io::stderr(), 0)?];
@@ -186,8 +188,9 @@ impl NewProcess<'_> {
         let mut stack =
             [const { MaybeUninit::<u128>::uninit() }; CHILD_STACK_SIZE / size_of::<u128>()];
         let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD;
-        // SAFETY: this thread is suspended until the child has executed the program or ended. The child makes only
-        // system calls, on its own stack, and no signal has a handler that could run in it.
+        // SAFETY: this thread is suspended until the child has executed the program or ended. The
+        // child makes only system calls, on its own stack, and no signal has a handler that could
+        // run in it.
         let pid = unsafe {
             libc::clone(
                 in_child,
@@ -231,11 +234,12 @@ impl NewProcess<'_> {
             rustix::process::umask(Mode::from_raw_mode(umask));
         }
 
-        // SAFETY: this process has its own copy of the descriptors, and uses none of them again. `sigemptyset`
-        // overwrites the zeroed mask. The strings outlive the call, and both lists end in a null pointer.
+        // SAFETY: this process has its own copy of the descriptors, and uses none of them again.
+        // `sigemptyset` overwrites the zeroed mask. The strings outlive the call, and both lists
+        // end in a null pointer.
         unsafe {
-            // The kernel resolves the interpreter of a script before it closes descriptors, and some of ours lead out
-            // of the sandbox.
+            // The kernel resolves the interpreter of a script before it closes descriptors, and
+            // some of ours lead out of the sandbox.
             if libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) == 0 {
                 let mut mask = std::mem::zeroed();
                 libc::sigemptyset(&mut mask);
@@ -251,14 +255,15 @@ impl NewProcess<'_> {
     }
 }
 
-/// Opens a path without following links to the open files of processes, such as `/proc/self/fd/3`. They would expose
-/// files that this process has open and that the sandbox hides.
+/// Opens a path without following links to the open files of processes, such as `/proc/self/fd/3`.
+/// They would expose files that this process has open and that the sandbox hides.
 fn open_plain(at: impl AsFd, path: &CStr, flags: OFlags) -> Result<OwnedFd, Errno> {
     let flags = flags | OFlags::PATH | OFlags::CLOEXEC;
     openat2(&at, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS)
 }
 
-/// Returns the path of the program: as given if it contains a slash, otherwise the first match in the run's `PATH`.
+/// Returns the path of the program: as given if it contains a slash, otherwise the first match in
+/// the run's `PATH`.
 fn find_program(start: &StartProgram) -> Result<Cow<'_, CStr>, StartError> {
     let name = start.program.as_bytes();
     if name.contains(&b'/') {

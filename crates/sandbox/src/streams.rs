@@ -1,12 +1,13 @@
 //! Copies the standard output and error of a run from pipes to spool files.
 //!
-//! Every run gets new pipes, so a program that opens `/dev/stdout` again does not truncate earlier output. When all
-//! processes of the run have ended, the rest of the output is read without waiting for the end of the pipes: a process
-//! outside of the run may still have them open.
+//! Every run gets new pipes, so a program that opens `/dev/stdout` again does not truncate earlier
+//! output. When all processes of the run have ended, the rest of the output is read without waiting
+//! for the end of the pipes: a process outside of the run may still have them open.
 //!
-//! A thread reads the pipes while a program runs, so that a slow disk does not delay signals. Most programs end before
-//! they fill a pipe, and their output is read at the end without the thread. The thread is started only when it is
-//! first needed, because programs start faster from a single-threaded process.
+//! A thread reads the pipes while a program runs, so that a slow disk does not delay signals. Most
+//! programs end before they fill a pipe, and their output is read at the end without the thread.
+//! The thread is started only when it is first needed, because programs start faster from a
+//! single-threaded process.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -24,9 +25,9 @@ use crate::credentials::{AsUser, Credentials};
 
 /// Bytes per read: the usual capacity of a pipe.
 const READ_SIZE: usize = 64 * 1024;
-/// Maximum number of reads from one pipe before the other gets its turn. This also limits the reads after a run has
-/// ended. It is enough to drain a pipe, which holds at most 1 MiB, and stops if a process outside the run keeps
-/// writing.
+/// Maximum number of reads from one pipe before the other gets its turn. This also limits the reads
+/// after a run has ended. It is enough to drain a pipe, which holds at most 1 MiB, and stops if a
+/// process outside the run keeps writing.
 const READS_MAX: u32 = 16;
 /// Stack size of the thread in bytes. It calls few functions.
 const STACK_SIZE: usize = 128 * 1024;
@@ -72,7 +73,8 @@ struct Pipe {
     path: Option<CString>,
     /// A spool file is opened when the first bytes arrive.
     file: Option<File>,
-    /// The user with whose rights the file is written, so that quotas apply and a set-user-id bit is cleared.
+    /// The user with whose rights the file is written, so that quotas apply and a set-user-id bit
+    /// is cleared.
     user: Option<Credentials>,
 }
 
@@ -182,8 +184,8 @@ impl Streams {
         let Some(streams) = self.current.take() else {
             return Ok(());
         };
-        // Take the lock first: bytes that are already in a pipe wake the thread only once, and it must then find the
-        // streams.
+        // Take the lock first: bytes that are already in a pipe wake the thread only once, and it
+        // must then find the streams.
         let mut watched = lock(&self.watched);
         for pipe in &streams.pipes {
             let flags = epoll::EventFlags::IN | epoll::EventFlags::ET;
@@ -213,7 +215,8 @@ impl Streams {
         self.current.is_some()
     }
 
-    /// Stores the rest of the current run's output and closes its pipes. All processes of the run must have ended.
+    /// Stores the rest of the current run's output and closes its pipes. All processes of the run
+    /// must have ended.
     pub(crate) fn end(&mut self) -> Option<Overflow> {
         let mut streams = self.current.take().or_else(|| lock(&self.watched).take())?;
         streams.store(&mut self.buffer);

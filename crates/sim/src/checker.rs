@@ -1,10 +1,11 @@
 //! Checks the guarantees after every event, and panics at the first violation.
 //!
-//! The checkers have access to the logs on the masters' disks, all messages and all programs. They keep their own copy
-//! of the replicated state (`history`). They check acknowledgements to clients (`acknowledgements`) and chunk records
-//! (`records`). They also check that nothing is acknowledged before it is durable (`durable`), each epoch has one
-//! primary (`epochs`), no chunk runs again unnecessarily (`rerun`), work is paid for exactly (`metering`),
-//! and the scheduler keeps its promises (`overcommit`, `reserved`, `waiting`).
+//! The checkers have access to the logs on the masters' disks, all messages and all programs. They
+//! keep their own copy of the replicated state (`history`). They check acknowledgements to clients
+//! (`acknowledgements`) and chunk records (`records`). They also check that nothing is acknowledged
+//! before it is durable (`durable`), each epoch has one primary (`epochs`), no chunk runs again
+//! unnecessarily (`rerun`), work is paid for exactly (`metering`), and the scheduler keeps its
+//! promises (`overcommit`, `reserved`, `waiting`).
 
 mod acknowledgements;
 mod durable;
@@ -87,7 +88,8 @@ impl Checker {
         }
     }
 
-    /// Called before a process receives a message. Afterwards, the caller must call `check` on the result.
+    /// Called before a process receives a message. Afterwards, the caller must call `check` on the
+    /// result.
     pub fn before_arrival(
         &mut self,
         machines: &[Machine],
@@ -208,7 +210,8 @@ impl Checker {
         }
     }
 
-    /// Checks that the cluster has recovered from the faults: all jobs have ended and all state is consistent.
+    /// Checks that the cluster has recovered from the faults: all jobs have ended and all state is
+    /// consistent.
     pub fn check_end(&mut self, machines: &[Machine], journal: &RunJournal) {
         for machine in machines.iter().filter(|machine| !machine.is_former) {
             if let Some(Process::Master(shell)) = machine.process.as_ref() {

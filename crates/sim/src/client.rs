@@ -1,5 +1,5 @@
-//! A client of the simulated cluster. It submits jobs, repeats each request until it is answered, and keeps all
-//! acknowledgements for the checkers.
+//! A client of the simulated cluster. It submits jobs, repeats each request until it is answered,
+//! and keeps all acknowledgements for the checkers.
 
 mod answer;
 mod guests;
@@ -410,7 +410,8 @@ impl Client {
         self.requests
     }
 
-    /// Sends a request, and repeats it until it is answered. `frame` must carry the last number from `next_request`.
+    /// Sends a request, and repeats it until it is answered. `frame` must carry the last number
+    /// from `next_request`.
     fn send_request(
         &mut self,
         request: ClientRequest,

@@ -33,8 +33,9 @@ pub struct SimSettings {
     /// See `Settings::snapshot_entries`.
     pub snapshot_entries: Option<u64>,
     pub copies: u32,
-    /// True in runs with random requests. Masters then have a ledger, and workers frequently save the output of running
-    /// programs. Scenarios disable both, because the extra log entries would disturb their assertions.
+    /// True in runs with random requests. Masters then have a ledger, and workers frequently save
+    /// the output of running programs. Scenarios disable both, because the extra log entries would
+    /// disturb their assertions.
     pub is_random: bool,
     /// The roles of all machines, by host.
     pub roles: Vec<Role>,

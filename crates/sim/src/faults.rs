@@ -52,7 +52,8 @@ fn plan_switches(world: &mut World, random: &mut Random) {
     }
 }
 
-/// Draws the duration of a fault: from 10 ms to 12 s, more than twice the grace period for silent workers.
+/// Draws the duration of a fault: from 10 ms to 12 s, more than twice the grace period for silent
+/// workers.
 fn draw_length(random: &mut Random) -> Duration {
     let max_ms = *random.pick(&[300, 3_000, 12_000]);
     Duration::from_millis(random.between(10, max_ms))
@@ -63,7 +64,8 @@ fn plan_one(world: &mut World, at: Instant, random: &mut Random) {
 
     match random.between(0, 100) {
         0..5 => {
-            // Longer than the election timeout. On resuming, the process handles the messages that arrived meanwhile.
+            // Longer than the election timeout. On resuming, the process handles the messages that
+            // arrived meanwhile.
             let pause = Duration::from_millis(random.between(800, 4_000));
             let cut = pause + Duration::from_millis(random.between(100, 2_000));
             world.plan(at, FaultStep::Depose { pause, cut });

@@ -1,7 +1,8 @@
-//! The simulator: runs the cores of all roles in one thread, with simulated networks, disks, programs and faults.
+//! The simulator: runs the cores of all roles in one thread, with simulated networks, disks,
+//! programs and faults.
 //!
-//! Nothing here reads a clock or opens a socket, and all randomness comes from one seed, so every run can be repeated
-//! exactly. `checker` checks the guarantees after every event.
+//! Nothing here reads a clock or opens a socket, and all randomness comes from one seed, so every
+//! run can be repeated exactly. `checker` checks the guarantees after every event.
 
 #![forbid(unsafe_code)]
 

@@ -3,7 +3,8 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Applies `each` to all items, with one thread per CPU, and returns the results in the order of the items.
+/// Applies `each` to all items, with one thread per CPU, and returns the results in the order of
+/// the items.
 pub fn on_all_cpus<I: Sync, T: Send>(items: &[I], each: impl Fn(&I) -> T + Sync) -> Vec<T> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let next = AtomicUsize::new(0);

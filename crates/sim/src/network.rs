@@ -1,8 +1,9 @@
 //! The simulated network: delays, loses, duplicates and reorders messages, and cuts connections.
 //!
-//! Cores address a connection by its `PeerId`. The connecting side uses the server's address (`server`). The server
-//! uses an address that includes the caller's boot, that is, how often its process was started (`caller`). So a message
-//! to an earlier boot is dropped, as with ZeroMQ's routing ids.
+//! Cores address a connection by its `PeerId`. The connecting side uses the server's address
+//! (`server`). The server uses an address that includes the caller's boot, that is, how often its
+//! process was started (`caller`). So a message to an earlier boot is dropped, as with ZeroMQ's
+//! routing ids.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -97,7 +98,8 @@ impl LinkQuality {
         late_max_us: 5_000_000,
     };
 
-    /// Returns this quality without duplicates, late messages or reordering, for protocols that rely on a connection.
+    /// Returns this quality without duplicates, late messages or reordering, for protocols that
+    /// rely on a connection.
     pub fn on_a_connection(&self) -> Self {
         Self {
             duplicate_per_mille: 0,

@@ -1,7 +1,7 @@
 //! The programs that workers run, and the journal of their runs.
 //!
-//! A program's behaviour is encoded in its job's arguments, so a corrupted job body is noticed. The journal is
-//! independent of the cores: it contains what really ran.
+//! A program's behaviour is encoded in its job's arguments, so a corrupted job body is noticed. The
+//! journal is independent of the cores: it contains what really ran.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,8 @@ pub struct Behaviour {
     /// Minimum and maximum duration of a run.
     pub duration_min_us: u64,
     pub duration_max_us: u64,
-    /// Number of chunks, from the first, that take the minimum. If it is not 0, all others take the maximum.
+    /// Number of chunks, from the first, that take the minimum. If it is not 0, all others take the
+    /// maximum.
     pub short_chunks: u64,
     /// Runs per thousand that fail with exit code 3.
     pub fail_per_mille: u64,

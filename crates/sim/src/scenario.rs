@@ -1,7 +1,7 @@
 //! A small cluster without random faults, for tests of a single scenario.
 //!
-//! A scenario performs actions on the cluster (`submit`, `cut`, `crash`, ..) and asserts which programs ran and which
-//! messages were sent. The checkers run after every event.
+//! A scenario performs actions on the cluster (`submit`, `cut`, `crash`, ..) and asserts which
+//! programs ran and which messages were sent. The checkers run after every event.
 
 use wire::change::AccessChange;
 use wire::quota::QuotaChange;

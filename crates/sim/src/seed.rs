@@ -1,4 +1,5 @@
-//! Runs one seed: a cluster under load with faults, then without faults until everything has recovered.
+//! Runs one seed: a cluster under load with faults, then without faults until everything has
+//! recovered.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -136,8 +137,8 @@ pub fn run_as(
     })
 }
 
-/// Runs one seed with few invariant checks. If it fails, it is run again with all of them, to report the event at
-/// which it went wrong.
+/// Runs one seed with few invariant checks. If it fails, it is run again with all of them, to
+/// report the event at which it went wrong.
 pub fn run_quickly(seed: u64) -> Result<SeedReport, SeedFailure> {
     run(seed, CheckLevel::Quick)
         .map_err(|late| run(seed, CheckLevel::Thorough).err().unwrap_or(late))
@@ -250,8 +251,8 @@ fn set_workload(world: &mut World, workload: Option<ClientLoad>) {
     }
 }
 
-/// True if there is a leader, all masters have applied the same entries, every job has ended, every request is
-/// answered, no worker holds a chunk, and every file has all its copies and no others.
+/// True if there is a leader, all masters have applied the same entries, every job has ended, every
+/// request is answered, no worker holds a chunk, and every file has all its copies and no others.
 pub fn is_settled(world: &World) -> bool {
     let is_quiet = |process: &Process| match process {
         Process::Client(client) => client.is_settled(),

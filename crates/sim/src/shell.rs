@@ -1,5 +1,5 @@
-//! The simulated shells. Each passes events to one core, and performs its actions with simulated messages, disks and
-//! programs.
+//! The simulated shells. Each passes events to one core, and performs its actions with simulated
+//! messages, disks and programs.
 
 mod loadbalancer;
 mod master;

@@ -1,4 +1,5 @@
-//! A hash of everything that happens in a run, to compare two runs. Optionally also prints each event.
+//! A hash of everything that happens in a run, to compare two runs. Optionally also prints each
+//! event.
 
 use wire::record::{self, ChunkItem};
 use wire::{Instant, Inventory, Lost, Message};
@@ -36,7 +37,8 @@ impl Trace {
         self.fold(why.as_bytes());
     }
 
-    /// Records a sent message. Pass the returned mark to `arrival`, which then need not hash the message again.
+    /// Records a sent message. Pass the returned mark to `arrival`, which then need not hash the
+    /// message again.
     pub fn sent(&mut self, now: Instant, own: &str, other: &str, frames: &[Vec<u8>]) -> u64 {
         frames.iter().for_each(|frame| self.fold(frame));
         if self.is_printed {

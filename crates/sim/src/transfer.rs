@@ -1,4 +1,5 @@
-//! File transfers between simulated machines: the transfer code of `content`, with the data in memory.
+//! File transfers between simulated machines: the transfer code of `content`, with the data in
+//! memory.
 
 use content::{FetchError, Put, PutAction, PutContent, hash_bytes};
 use wire::record::StoredFile;
@@ -6,8 +7,8 @@ use wire::{Duration, FileClass, FileId, Hash, Instant, NodeId, PeerId, ToClient}
 
 use crate::network::{self, Host};
 
-/// A transfer without progress for this long switches to the next node. This is shorter than in real shells, because
-/// simulations are short.
+/// A transfer without progress for this long switches to the next node. This is shorter than in
+/// real shells, because simulations are short.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
@@ -145,7 +146,8 @@ impl SimDownload {
         }
     }
 
-    /// The requests to send to `nodes`, each with its receiver. Returns an error if none of them can send the file now.
+    /// The requests to send to `nodes`, each with its receiver. Returns an error if none of them
+    /// can send the file now.
     pub fn messages(
         &mut self,
         nodes: &[Host],

@@ -1,8 +1,8 @@
 //! The simulated cluster: machines, the network between them, and time.
 //!
-//! Time jumps from event to event: a message arrives, a deadline passes, a disk operation or a program ends, a fault
-//! begins. Each event is one turn of one process, followed by the checks. There is a single random generator, so the
-//! seed determines the whole run.
+//! Time jumps from event to event: a message arrives, a deadline passes, a disk operation or a
+//! program ends, a fault begins. Each event is one turn of one process, followed by the checks.
+//! There is a single random generator, so the seed determines the whole run.
 
 mod change;
 mod filter;
@@ -30,7 +30,8 @@ use filter::Filter;
 pub use filter::FilterId;
 pub use restore::SimBackup;
 
-/// Maximum number of events at one instant. More mean that a core keeps returning a deadline in the past.
+/// Maximum number of events at one instant. More mean that a core keeps returning a deadline in the
+/// past.
 const STEPS_AT_ONCE_MAX: u64 = 100_000;
 
 /// Time until a process that replaces itself runs again.
@@ -41,7 +42,8 @@ const EXEC_TIME: wire::Duration = wire::Duration::from_millis(20);
 pub struct Settings {
     pub seed: u64,
     pub masters: usize,
-    /// How many masters are listed in the settings of nodes and clients. They have to discover the remaining masters.
+    /// How many masters are listed in the settings of nodes and clients. They have to discover the
+    /// remaining masters.
     pub masters_named: usize,
     pub load_balancers: usize,
     pub storages: usize,
@@ -55,9 +57,11 @@ pub struct Settings {
     pub workload: Option<ClientLoad>,
     /// Print every event.
     pub is_traced: bool,
-    /// Cores check their invariants after one in this many events. These checks take longer than everything else.
+    /// Cores check their invariants after one in this many events. These checks take longer than
+    /// everything else.
     pub invariants_every: u64,
-    /// Probability, in thousandths, that a caller notices the restored connection to a restarted server.
+    /// Probability, in thousandths, that a caller notices the restored connection to a restarted
+    /// server.
     pub reconnected_per_mille: u64,
     /// Bytes of past events that a master keeps for watchers; `None` = random.
     pub event_bytes_max: Option<usize>,
@@ -107,7 +111,8 @@ pub struct World {
     /// All sent messages, for scenarios. `None` = not kept.
     pub sent: Option<Vec<SentMessage>>,
     filters: Vec<Filter>,
-    /// The machine that is processing its backlog after a pause. It gets no tick until the backlog is empty.
+    /// The machine that is processing its backlog after a pause. It gets no tick until the backlog
+    /// is empty.
     draining: Option<Host>,
 }
 
@@ -337,8 +342,8 @@ impl World {
 
         match due {
             Scheduled::Arrival(envelope) => {
-                // File transfers rely on an ordered connection: a message of a storage node does not arrive after the
-                // node has restarted.
+                // File transfers rely on an ordered connection: a message of a storage node does
+                // not arrive after the node has restarted.
                 let sender = &self.machines[envelope.from.0];
                 let is_bygone =
                     sender.role == Role::Storage && envelope.from_boot != u64::from(sender.boots);
@@ -420,7 +425,8 @@ impl World {
         });
     }
 
-    /// Runs one turn of a process: delivers an event and a tick, then performs all resulting actions.
+    /// Runs one turn of a process: delivers an event and a tick, then performs all resulting
+    /// actions.
     pub fn turn<R>(
         &mut self,
         host: Host,
@@ -536,7 +542,8 @@ impl World {
                 continue;
             }
 
-            // File transfers rely on their connection: messages may be lost, but not duplicated or reordered.
+            // File transfers rely on their connection: messages may be lost, but not duplicated or
+            // reordered.
             let is_transfer = [from, to]
                 .iter()
                 .any(|host| self.machines[host.0].role == Role::Storage);

@@ -1,4 +1,5 @@
-//! A restarted worker is a new boot: the chunks of its old boot are free at once, and old messages are ignored.
+//! A restarted worker is a new boot: the chunks of its old boot are free at once, and old messages
+//! are ignored.
 
 use sim::client::JobPlan;
 use sim::process::Behaviour;
@@ -57,7 +58,8 @@ fn late_inventory_of_an_old_boot_is_ignored() {
     cluster.until_started(job, 0, 2);
     cluster.restart(first);
     cluster.until_ready();
-    // The new boot has processed its first request, so the sequence number of the old inventory is valid for it too.
+    // The new boot has processed its first request, so the sequence number of the old inventory is
+    // valid for it too.
     let mut plan = JobPlan::new(1, Behaviour::default());
     plan.spec.requirements.nodes = [cluster.world.machine(first).name.clone()].into();
     let other = cluster.submit(plan);

@@ -166,7 +166,8 @@ fn a_silent_worker_blocks_only_its_own_chunks() {
         .filter(|chunk| cluster.ended(job, *chunk).is_none())
         .count();
     assert!(open < 60 - 20, "chunks of the other worker did not run");
-    // A new primary has no inventory of the silent worker, but that worker cannot hold chunks of later jobs.
+    // A new primary has no inventory of the silent worker, but that worker cannot hold chunks of
+    // later jobs.
     cluster.crash(LOAD_BALANCER);
     cluster.restart(LOAD_BALANCER);
     cluster.until("there is a primary again", |cluster| {
@@ -242,7 +243,8 @@ fn a_duplicate_of_the_last_request_starts_nothing() {
     assert_eq!(cluster.history(job, 0), [(w1, 1)], "the chunk ran again");
 }
 
-/// Starts a job of one chunk that takes `duration`. Returns the cluster, the job, its worker, and an idle worker.
+/// Starts a job of one chunk that takes `duration`. Returns the cluster, the job, its worker, and
+/// an idle worker.
 fn running(duration: Duration) -> (Scenario, JobId, Host, Host) {
     let mut cluster = Scenario::with_workers(2);
     let job = cluster.submit(JobPlan::new(1, Behaviour::lasting(duration)));

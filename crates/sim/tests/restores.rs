@@ -18,8 +18,8 @@ fn with_output(chunks: u32, duration: Duration) -> JobPlan {
     )
 }
 
-/// A cluster that was just restored. Returns a job that had ended before the backup, one that ran, and the number of the
-/// last job of the lost time.
+/// A cluster that was just restored. Returns a job that had ended before the backup, one that ran,
+/// and the number of the last job of the lost time.
 fn a_restored_cluster() -> (Scenario, [JobId; 2], u64) {
     let mut cluster = Scenario::with_three_masters(2);
     let ended = cluster.submit(with_output(5, Duration::from_millis(10)));
@@ -95,7 +95,8 @@ fn a_restore_survives_a_crash_at_every_step_and_the_return_of_the_old_masters() 
         let new = cluster.submit(with_output(4, Duration::from_millis(10)));
         assert!(cluster.world.checker.history.state.jobs[&new].number > lost_number);
         cluster.set_up(vec![AccessChange::ResumeDeletion]);
-        // This also compares the records of all chunks with those at the backup, and the files with the log.
+        // This also compares the records of all chunks with those at the backup, and the files with
+        // the log.
         cluster.settle();
         let finished = [ended, running, new].map(|job| {
             cluster.world.checker.history.state.jobs[&job]

@@ -71,7 +71,8 @@ fn canceled_chunks_are_killed() {
     cluster.until("two chunks run", |cluster| {
         cluster.worker(w1).core.running_count() == 2
     });
-    // The running chunks reach the master in two heartbeats: first the worker's, then the load balancer's.
+    // The running chunks reach the master in two heartbeats: first the worker's, then the load
+    // balancer's.
     cluster.run(2 * SECOND);
     let since = cluster.world.now;
     cluster.cancel(job);
@@ -179,7 +180,8 @@ fn request_for_a_higher_attempt_confirms_a_failure() {
 fn an_upload_survives_a_restart_of_the_storage_node() {
     let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
-    // The first `put_begin` arrives only after the restart. The worker sends a second one meanwhile.
+    // The first `put_begin` arrives only after the restart. The worker sends a second one
+    // meanwhile.
     let is_first = Cell::new(true);
     let late = cluster.world.hold(move |envelope| {
         let is_begin = envelope.frames[0][0] == Kind::PutBegin as u8;

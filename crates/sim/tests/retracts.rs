@@ -10,8 +10,9 @@ use wire::{ChunkRange, Duration, JobId, Kind, Retract, RetractAnswer};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A cluster in which two short chunks of a job have ended on worker `w1`. So the two of `range` were prefetched there,
-/// behind two that turn out to be long. Then `w2` starts, and the load balancer retracts them.
+/// A cluster in which two short chunks of a job have ended on worker `w1`. So the two of `range`
+/// were prefetched there, behind two that turn out to be long. Then `w2` starts, and the load
+/// balancer retracts them.
 struct Retracting {
     cluster: Scenario,
     job: JobId,
@@ -27,7 +28,8 @@ impl Retracting {
         let mut cluster = Scenario::with_workers(2);
         let (w1, w2) = (cluster.world.worker(1), cluster.world.worker(2));
         cluster.crash(w2);
-        // Wait until the load balancer stops using the crashed worker, so that all chunks go to the other one.
+        // Wait until the load balancer stops using the crashed worker, so that all chunks go to the
+        // other one.
         cluster.run(4 * SECOND);
         let filter = filter(&mut cluster, w1);
         let behaviour = Behaviour {
@@ -148,7 +150,8 @@ fn retract_answer_ahead_of_the_load_balancers_log_waits() {
                     .chunks()
                     .all(|chunk| cluster.ended(job, chunk).is_some())
         });
-    // The worker holds none of the chunks any more, but the load balancer has not received the events that explain it.
+    // The worker holds none of the chunks any more, but the load balancer has not received the
+    // events that explain it.
     test.cluster.release(test.filter);
     test.until_answered();
     test.cluster.run(3 * SECOND);
@@ -167,7 +170,8 @@ fn retract_is_repeated_until_it_is_answered() {
         Retracting::new(|cluster, w1| cluster.lose(w1, LOAD_BALANCER, Kind::RetractAnswer));
     let (job, w1, w2, range) = (test.job, test.w1, test.w2, test.range);
     let first = retracts(&test.cluster, w1)[0];
-    // Later requests are acknowledged, which shows that the retract was processed. But the answer itself is lost.
+    // Later requests are acknowledged, which shows that the retract was processed. But the answer
+    // itself is lost.
     test.cluster.run(SECOND);
     let is_given_back = |chunk| {
         test.cluster

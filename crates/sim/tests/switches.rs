@@ -41,7 +41,8 @@ fn all_run(cluster: &Scenario, number: u8) -> bool {
         && cluster.leader().is_some()
 }
 
-/// Three masters with build 1 installed, one job whose chunks run during the switch, and one whose results arrive.
+/// Three masters with build 1 installed, one job whose chunks run during the switch, and one whose
+/// results arrive.
 fn a_busy_cluster() -> (Scenario, [JobId; 2]) {
     let mut cluster = Scenario::with_three_masters(2);
     let masters = cluster.world.masters();

@@ -18,7 +18,8 @@ fn take_over(cluster: &mut Scenario) {
     cluster.until_ready();
 }
 
-/// A cluster whose master keeps few past events, so that a load balancer that falls behind needs a snapshot.
+/// A cluster whose master keeps few past events, so that a load balancer that falls behind needs a
+/// snapshot.
 fn with_few_events(workers: usize) -> Scenario {
     Scenario::new(Settings {
         workers,
@@ -64,7 +65,8 @@ fn a_new_primary_continues_to_count_attempts() {
     );
     plan.spec.retry.count = 2;
     let job = cluster.submit(plan);
-    // The chunk fails while there is no load balancer, so only the log contains the number of the next attempt.
+    // The chunk fails while there is no load balancer, so only the log contains the number of the
+    // next attempt.
     cluster.run(SECOND / 2);
     cluster.crash(LOAD_BALANCER);
     cluster.until("the failure is in the log", |cluster| {
@@ -108,7 +110,8 @@ fn a_restarted_load_balancer_needs_a_new_epoch() {
     let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
     cluster.crash(LOAD_BALANCER);
-    // The load balancer cannot register, but it receives the log, which names its earlier boot as primary.
+    // The load balancer cannot register, but it receives the log, which names its earlier boot as
+    // primary.
     let hello = cluster.hold(LOAD_BALANCER, MASTER, Kind::NodeHello);
     cluster.restart(LOAD_BALANCER);
     let job = cluster.submit(JobPlan::new(4, Behaviour::default()));
@@ -179,7 +182,8 @@ fn an_old_attempt_in_an_inventory_is_checked_again() {
     });
     cluster.crash(LOAD_BALANCER);
     cluster.restart(LOAD_BALANCER);
-    // The worker sends the inventory while it holds the failure. The inventory arrives after the failure is confirmed.
+    // The worker sends the inventory while it holds the failure. The inventory arrives after the
+    // failure is confirmed.
     let inventory = cluster.hold(w1, LOAD_BALANCER, Kind::Inventory);
     cluster.until("the inventory of epoch 2 is sent", |cluster| {
         cluster
@@ -219,7 +223,8 @@ fn a_failure_that_a_snapshot_skips_is_checked_again() {
     cluster.until("the first attempt has failed", |cluster| {
         cluster.attempt(job, 0) == 2
     });
-    // The load balancer has fallen behind and gets a snapshot, which does not contain the event that frees the worker.
+    // The load balancer has fallen behind and gets a snapshot, which does not contain the event
+    // that frees the worker.
     cluster.submit(JobPlan::new(1, Behaviour::default()));
     cluster.release(batches);
     let before = cluster.inventories(w1).len();
@@ -279,7 +284,8 @@ fn request_of_an_old_epoch_is_refused() {
     let first = cluster.world.held(old)[0].clone();
     cluster.restart(LOAD_BALANCER);
     cluster.until_ready();
-    // The old request has the sequence number that the worker expects next, so only its epoch marks it as stale.
+    // The old request has the sequence number that the worker expects next, so only its epoch marks
+    // it as stale.
     cluster.world.network.deliver(first, cluster.world.now);
     cluster.run(SECOND / 100);
     assert_eq!(

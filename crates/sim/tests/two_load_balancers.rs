@@ -1,5 +1,5 @@
-//! If the primary of two load balancers crashes, is cut off or is paused, the other one takes over. No chunk is lost
-//! or runs twice.
+//! If the primary of two load balancers crashes, is cut off or is paused, the other one takes over.
+//! No chunk is lost or runs twice.
 
 use sim::client::JobPlan;
 use sim::network::Host;
@@ -19,7 +19,8 @@ fn with_two_load_balancers(workers: usize) -> Scenario {
     })
 }
 
-/// Starts four chunks that take `duration` on two workers. Returns the cluster, the job, and the primary.
+/// Starts four chunks that take `duration` on two workers. Returns the cluster, the job, and the
+/// primary.
 fn a_busy_cluster(duration: Duration) -> (Scenario, JobId, Host) {
     let mut cluster = with_two_load_balancers(2);
     let job = cluster.submit(JobPlan::new(4, Behaviour::lasting(duration)));
@@ -60,7 +61,8 @@ fn running_chunks_survive_a_crash_of_the_primary() {
     until_replaced(&mut cluster, primary);
     let next = cluster.submit(JobPlan::new(20, Behaviour::default()));
     cluster.until_ended(next);
-    // The new primary need not wait for the grace period, because all workers have sent inventories.
+    // The new primary need not wait for the grace period, because all workers have sent
+    // inventories.
     assert!(cluster.world.now.since(crashed_at) < 5 * SECOND);
     cluster.settle();
     assert_undisturbed(&cluster, job, 4);
@@ -75,7 +77,8 @@ fn a_primary_cut_off_from_all_workers_is_replaced() {
     }
     let cut_at = cluster.world.now;
     until_replaced(&mut cluster, primary);
-    // The primary reports after three seconds that it reaches no workers, and is replaced three seconds later.
+    // The primary reports after three seconds that it reaches no workers, and is replaced three
+    // seconds later.
     assert!(cluster.world.now.since(cut_at) < 7 * SECOND);
     cluster.run(10 * SECOND);
     cluster.settle();

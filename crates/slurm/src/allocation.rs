@@ -1,7 +1,7 @@
 //! Shares the CPUs and GPUs of a job among its steps.
 //!
-//! Each is a file in the chunk's scratch directory, and a step holds it as a lock. So it is free again however `srun`
-//! ends, and no process has to keep the books.
+//! Each is a file in the chunk's scratch directory, and a step holds it as a lock. So it is free
+//! again however `srun` ends, and no process has to keep the books.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Write};
@@ -51,7 +51,8 @@ impl JobAllocation {
         std::fs::create_dir_all(&self.directory)?;
         let all_cpus: Vec<String> = (0..self.cpus).map(|cpu| format!("cpu{cpu}")).collect();
         loop {
-            // One step at a time takes all that it needs or nothing, so two never wait for each other.
+            // One step at a time takes all that it needs or nothing, so two never wait for each
+            // other.
             let mut steps = self.open("steps")?;
             steps.lock()?;
             if let Some((_, mut locks)) = self.take(&all_cpus, cpus)?
@@ -71,7 +72,8 @@ impl JobAllocation {
         }
     }
 
-    /// Locks `count` of the things with these names, and returns their names. `None` if too few are free.
+    /// Locks `count` of the things with these names, and returns their names. `None` if too few are
+    /// free.
     fn take(&self, names: &[String], count: u32) -> io::Result<Option<(Vec<String>, Vec<File>)>> {
         let mut taken = Vec::new();
         let mut locks = Vec::new();

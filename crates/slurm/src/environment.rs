@@ -28,11 +28,13 @@ pub fn exports_all(export: &str) -> bool {
     export_items(export).any(|item| item.eq_ignore_ascii_case("ALL"))
 }
 
-/// Returns the variables that `--export` selects, as `NAME=VALUE`. A later one replaces an earlier one.
+/// Returns the variables that `--export` selects, as `NAME=VALUE`. A later one replaces an earlier
+/// one.
 pub fn inherited(export: &str) -> Vec<OsString> {
     let mut variables: Vec<OsString> = Vec::new();
     if exports_all(export) {
-        // As in Slurm, a job that is submitted by a job keeps the `SLURM_` variables that it does not set itself.
+        // As in Slurm, a job that is submitted by a job keeps the `SLURM_` variables that it does
+        // not set itself.
         let is_kept = |name: &str| match name {
             "TMPDIR" => !is_temporary_directory_of_chunk(),
             _ => name != "SLURM_RESTART_COUNT" && !is_own_variable(name),

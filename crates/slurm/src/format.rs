@@ -34,7 +34,8 @@ impl Column {
     }
 }
 
-/// Puts spaces between columns. With a `delimiter`, that is used instead, and values are not padded.
+/// Puts spaces between columns. With a `delimiter`, that is used instead, and values are not
+/// padded.
 pub fn separated(columns: Vec<Column>, delimiter: Option<&str>) -> Vec<FormatPiece> {
     let mut pieces = Vec::new();
     for mut column in columns {
@@ -74,7 +75,8 @@ pub fn converted(amount: &str, unit: Option<&str>) -> String {
     )
 }
 
-/// Parses a format with letters, such as `%.18i %t`. `letters` maps each letter to its field and header.
+/// Parses a format with letters, such as `%.18i %t`. `letters` maps each letter to its field and
+/// header.
 pub fn of_letters(
     format: &str,
     letters: &[(char, &str, &str)],

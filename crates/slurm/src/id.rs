@@ -1,7 +1,8 @@
 //! Job ids as Slurm's tools expect them.
 //!
-//! The id of a job is its number. Each element of an array also has an id of its own, as in Slurm: the job's number,
-//! followed by the element's number padded to ten digits. So element 3 of job 12 is `12_3` or `120000000003`.
+//! The id of a job is its number. Each element of an array also has an id of its own, as in Slurm:
+//! the job's number, followed by the element's number padded to ten digits. So element 3 of job 12
+//! is `12_3` or `120000000003`.
 
 use client::ParseError;
 use wire::ArraySpec;
@@ -40,7 +41,8 @@ pub fn runs(numbers: impl IntoIterator<Item = u64>) -> Vec<(u64, u64, u64)> {
 impl std::str::FromStr for SlurmId {
     type Err = ParseError;
 
-    /// Parses `12`, `12_3`, `12_[1-5,7]` or `120000000003`. A step such as `12.batch` refers to its job.
+    /// Parses `12`, `12_3`, `12_[1-5,7]` or `120000000003`. A step such as `12.batch` refers to its
+    /// job.
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let wrong = || ParseError {
             value: text.into(),

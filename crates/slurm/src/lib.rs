@@ -1,7 +1,8 @@
-//! Slurm's commands, provided as symlinks to `zg`, so that existing scripts and tools for Slurm run unmodified.
+//! Slurm's commands, provided as symlinks to `zg`, so that existing scripts and tools for Slurm run
+//! unmodified.
 //!
-//! A real Slurm says what is right: see `tests/slurm`. An option that changes a result works or is refused by name, and
-//! `doc/slurm.md` lists the differences that remain.
+//! A real Slurm says what is right: see `tests/slurm`. An option that changes a result works or is
+//! refused by name, and `doc/slurm.md` lists the differences that remain.
 
 mod allocation;
 mod choice;

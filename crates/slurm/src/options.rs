@@ -153,7 +153,8 @@ pub const OPTIONS: &[SlurmOption] = &[
     option("uid", ' ', Value, Refused("submit as that user")),
 ];
 
-/// Parses the words after the program's name. The words after the options are returned as `command`.
+/// Parses the words after the program's name. The words after the options are returned as
+/// `command`.
 pub fn parse(program: &'static str, words: Vec<OsString>) -> Result<ArgMatches, Failure> {
     let args = OPTIONS.iter().map(|option| {
         let arg = Arg::new(option.long)

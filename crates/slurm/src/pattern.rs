@@ -5,7 +5,8 @@ use client::report::Failure;
 /// The value of `%a` in a job that is not an array.
 pub const NO_ELEMENT: &str = "4294967294";
 
-/// Replaces each placeholder by what `value` returns for its letter and its width, which is 0 if it has none.
+/// Replaces each placeholder by what `value` returns for its letter and its width, which is 0 if it
+/// has none.
 pub fn expand(
     pattern: &str,
     value: impl Fn(char, usize) -> Option<String>,

@@ -1,4 +1,5 @@
-//! The options of `sbatch` and `srun` that say where a job may run: GPUs, licenses, features and nodes.
+//! The options of `sbatch` and `srun` that say where a job may run: GPUs, licenses, features and
+//! nodes.
 
 use clap::ArgMatches;
 use client::JobRequest;

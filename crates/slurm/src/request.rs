@@ -352,7 +352,8 @@ fn chunk_variables(is_array: bool) -> Vec<(&'static str, &'static str)> {
     of_chunk
 }
 
-/// Parses `1-9:2%4` or `[0-4]`. As in Slurm, the elements run in the order of their numbers, and may be named twice.
+/// Parses `1-9:2%4` or `[0-4]`. As in Slurm, the elements run in the order of their numbers, and
+/// may be named twice.
 fn array(value: &str) -> Result<ArraySpec, Failure> {
     let wrong = |why: String| Failure::usage(format!("--array: {why}"));
     let parse = |list: &str| ArraySpec::parse(list).map_err(|error| wrong(error.to_string()));
@@ -385,7 +386,8 @@ fn array(value: &str) -> Result<ArraySpec, Failure> {
     Ok(array)
 }
 
-/// The project that `--account` names. Sites use this option for many things, so any other name charges none.
+/// The project that `--account` names. Sites use this option for many things, so any other name
+/// charges none.
 pub fn project(
     connection: &mut client::Connection,
     matches: &ArgMatches,
@@ -399,8 +401,8 @@ pub fn project(
         .map(|project| AccountName(project.name)))
 }
 
-/// The current directory, preferably from `$PWD`: inside a job, `getcwd` returns another path for directories below
-/// /tmp.
+/// The current directory, preferably from `$PWD`: inside a job, `getcwd` returns another path for
+/// directories below /tmp.
 fn current_directory() -> Result<PathBuf, Failure> {
     let here = std::env::current_dir().map_err(|error| {
         Failure::new(
@@ -441,8 +443,8 @@ pub fn size(value: &str) -> Result<u64, Failure> {
     size.map_err(|error| Failure::usage(error.to_string()))
 }
 
-/// Parses `USR1@60` or `B:USR1@60`. With `B:` the script gets the signal, otherwise its steps. `R:`, which concerns Slurm's
-/// reservations, is ignored.
+/// Parses `USR1@60` or `B:USR1@60`. With `B:` the script gets the signal, otherwise its steps.
+/// `R:`, which concerns Slurm's reservations, is ignored.
 fn signal(value: &str) -> Result<Signal, Failure> {
     let (letters, signal) = value.split_once(':').unwrap_or(("", value));
     let signal = signal

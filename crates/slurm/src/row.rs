@@ -1,4 +1,5 @@
-//! The rows of `squeue` and `sacct`: one per plain job or array element, and one for all waiting elements of an array.
+//! The rows of `squeue` and `sacct`: one per plain job or array element, and one for all waiting
+//! elements of an array.
 
 mod field;
 
@@ -128,7 +129,8 @@ fn is_array(job: &JobRecord) -> bool {
     job.array != ArraySpec::plain(1)
 }
 
-/// Reads the rows of jobs. A job of another account has a single row, because its chunks cannot be read.
+/// Reads the rows of jobs. A job of another account has a single row, because its chunks cannot be
+/// read.
 pub fn read(
     connection: &mut Connection,
     jobs: Vec<JobRecord>,

@@ -14,7 +14,8 @@ use crate::row::{Row, RowFilter, Style, add_requests, check_fields, print_rows};
 use crate::state::{STATES, parse_states};
 use crate::time::moment;
 
-/// The headers and default widths of the fields of `sacct`. Others are 10 wide, and have the header that was typed.
+/// The headers and default widths of the fields of `sacct`. Others are 10 wide, and have the header
+/// that was typed.
 #[rustfmt::skip]
 const ACCOUNTING_COLUMNS: &[(&str, usize)] = &[
     ("Account", 10), ("AllocCPUS", 10), ("AllocTRES", 10), ("AveRSS", 10), ("Cluster", 10), ("Comment", 14),

@@ -196,8 +196,8 @@ fn all_options(
     Ok(matches)
 }
 
-/// Rewrites the option lines for `script::options`. For Slurm, no space has to follow the prefix, and a comment may begin
-/// inside a word.
+/// Rewrites the option lines for `script::options`. For Slurm, no space has to follow the prefix,
+/// and a comment may begin inside a word.
 fn as_slurm_reads(content: &[u8]) -> Vec<u8> {
     let mut rewritten = Vec::new();
     for line in content.split_inclusive(|byte| *byte == b'\n') {

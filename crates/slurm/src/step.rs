@@ -1,4 +1,5 @@
-//! A step: what `srun` does inside a job. It waits for its share of the job, and starts a command once for each task.
+//! A step: what `srun` does inside a job. It waits for its share of the job, and starts a command
+//! once for each task.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -25,7 +26,8 @@ use crate::{pattern, place, user_name};
 /// Options that only a job can honor.
 const OF_JOB: [&str; 4] = ["begin", "dependency", "hold", "signal"];
 
-/// Runs as each rank of `mpirun`, which must not see that it is in a job: it would start its daemons with `srun`.
+/// Runs as each rank of `mpirun`, which must not see that it is in a job: it would start its
+/// daemons with `srun`.
 const RANK: &str = r#"rank=${OMPI_COMM_WORLD_RANK:-${PMIX_RANK:-$PMI_RANK}}
 export SLURM_JOB_ID=$0 SLURM_JOBID=$0 SLURM_NODELIST=$SLURMD_NODENAME SLURM_PROCID=$rank SLURM_LOCALID=$rank
 exec "$@""#;

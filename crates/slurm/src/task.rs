@@ -1,4 +1,5 @@
-//! Runs the tasks of a step side by side: passes on input and signals, labels their lines, and reports their ends.
+//! Runs the tasks of a step side by side: passes on input and signals, labels their lines, and
+//! reports their ends.
 
 use std::ffi::{CStr, OsStr, OsString};
 use std::fs::File;
@@ -28,7 +29,8 @@ const PASSED: [Signal; 7] = [
     Signal::TERM,
 ];
 
-/// For each signal that has arrived and was not passed on yet, the process id of its sender; 0 = none.
+/// For each signal that has arrived and was not passed on yet, the process id of its sender; 0 =
+/// none.
 static SENDERS: [AtomicI32; 32] = [const { AtomicI32::new(0) }; 32];
 
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(50);
@@ -278,7 +280,8 @@ fn catch_signals() {
     }
 }
 
-/// True once for each signal that a process of the job has sent. The worker and a terminal signal the tasks themselves.
+/// True once for each signal that a process of the job has sent. The worker and a terminal signal
+/// the tasks themselves.
 fn is_for_tasks(signal: Signal) -> bool {
     let sender = SENDERS[signal.as_raw() as usize].swap(0, Ordering::Relaxed);
     sender != 0

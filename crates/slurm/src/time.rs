@@ -4,8 +4,9 @@ use chrono::{DateTime, Days, Local, NaiveDate, NaiveDateTime, NaiveTime, TimeDel
 use client::report::Failure;
 use wire::WallTime;
 
-/// Parses `minutes`, `minutes:seconds`, `hours:minutes:seconds`, `days-hours`, `days-hours:minutes` or
-/// `days-hours:minutes:seconds`, and returns milliseconds, rounded up to whole minutes. `None` = no limit.
+/// Parses `minutes`, `minutes:seconds`, `hours:minutes:seconds`, `days-hours`, `days-hours:minutes`
+/// or `days-hours:minutes:seconds`, and returns milliseconds, rounded up to whole minutes. `None` =
+/// no limit.
 pub fn time_limit(value: &str) -> Result<Option<u64>, Failure> {
     if ["unlimited", "infinite", "-1", "0"]
         .iter()
@@ -52,7 +53,8 @@ pub fn time_limit(value: &str) -> Result<Option<u64>, Failure> {
     Ok(Some(seconds.div_ceil(60).saturating_mul(60_000)).filter(|limit| *limit > 0))
 }
 
-/// Parses a time such as `2026-01-31T08:00`, `2026-01-31`, `08:00`, `noon` or `now-2days`. A time of day is that of today.
+/// Parses a time such as `2026-01-31T08:00`, `2026-01-31`, `08:00`, `noon` or `now-2days`. A time
+/// of day is that of today.
 pub fn moment(text: &str) -> Result<WallTime, Failure> {
     resolve(text, false)
 }

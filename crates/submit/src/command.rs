@@ -1,7 +1,8 @@
-//! Finds the program of a job's command, and detects mistakes in the command that are visible on this machine.
+//! Finds the program of a job's command, and detects mistakes in the command that are visible on
+//! this machine.
 //!
-//! `zg` never rewrites the arguments. Instead, it refuses a command that cannot work, with an error that
-//! explains how to fix it.
+//! `zg` never rewrites the arguments. Instead, it refuses a command that cannot work, with an error
+//! that explains how to fix it.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -72,8 +73,9 @@ impl Program {
     }
 }
 
-/// Refuses a command that begins with file names because the shell has expanded an unquoted pattern, as in
-/// `--input *.csv -- wc`. The option has taken the first of these files as its value.
+/// Refuses a command that begins with file names because the shell has expanded an unquoted
+/// pattern, as in `--input *.csv -- wc`. The option has taken the first of these files as its
+/// value.
 fn check_pattern(
     option: &str,
     last_value: Option<Text>,
@@ -114,7 +116,8 @@ fn check_pattern(
     Err(Failure::usage(message).hint(format!("Quote the pattern: {}", meant.join(" "))))
 }
 
-/// Checks a program that is not sent with the job. Fails if it clearly cannot be an installed program either.
+/// Checks a program that is not sent with the job. Fails if it clearly cannot be an installed
+/// program either.
 fn check_named(command: &[OsString], request: &JobRequest) -> Result<(), Failure> {
     let word = &command[0];
     let path = Path::new(word);
@@ -163,7 +166,8 @@ pub fn is_executable(path: &Path) -> bool {
         .is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
 }
 
-/// True for an executable file or a script. Scripts that are sent with the job need not be executable.
+/// True for an executable file or a script. Scripts that are sent with the job need not be
+/// executable.
 fn is_program(path: &Path) -> bool {
     let is_script = || {
         let mut start = [0; 2];
@@ -195,8 +199,8 @@ pub fn search(name: &OsStr, request: &JobRequest) -> Option<PathBuf> {
     found.find(|path| !name.as_bytes().contains(&b'/') && is_executable(path))
 }
 
-/// Explains why a chunk ended with exit code 127 before its program ran. If the program exists on this machine, the
-/// text also says how to send it.
+/// Explains why a chunk ended with exit code 127 before its program ran. If the program exists on
+/// this machine, the text also says how to send it.
 pub fn not_found_reason(draft: &JobDraft) -> String {
     let spec = &draft.spec;
     let word = as_path(spec.command.arguments.first().map_or(b"", Vec::as_slice));
@@ -260,7 +264,8 @@ pub fn not_found_reason(draft: &JobDraft) -> String {
     }
 }
 
-/// The directory that `--software` needs for a program, if it can be sent. pyenv's programs are in `shims`.
+/// The directory that `--software` needs for a program, if it can be sent. pyenv's programs are in
+/// `shims`.
 pub fn prefix_of(program: &Path) -> Option<&Path> {
     let directory = program.parent()?;
     let above = directory
@@ -313,7 +318,8 @@ mod tests {
             .map(|error| format!("{error:?}"))
     }
 
-    /// Makes `target` relative to the current directory, because only programs with relative paths are sent.
+    /// Makes `target` relative to the current directory, because only programs with relative paths
+    /// are sent.
     fn relative(target: &Path) -> String {
         let depth = env::current_dir().unwrap().components().count() - 1;
         format!(

@@ -1,5 +1,6 @@
-//! Builds jobs from requests that name things of this machine: replaces paths, variables, local times and `last` by
-//! stored files and plain values, lets the client library build the job, then uploads what is missing.
+//! Builds jobs from requests that name things of this machine: replaces paths, variables, local
+//! times and `last` by stored files and plain values, lets the client library build the job, then
+//! uploads what is missing.
 //!
 //! In this order, mistakes are found before the first byte is uploaded.
 
@@ -30,7 +31,8 @@ pub const NO_FOLDER: &str = "zg: this folder was not sent; if the program needs 
 /// What a job gets without an option that names it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Defaults {
-    /// The folder, the environment and the variables that its command needs, unless the job is paid or redundant.
+    /// The folder, the environment and the variables that its command needs, unless the job is paid
+    /// or redundant.
     Project,
     Nothing,
 }
@@ -173,7 +175,8 @@ impl<'a> DraftBuilder<'a> {
         }
     }
 
-    /// Adds a job, which may depend on those added earlier. The request has passed `with_script_options`.
+    /// Adds a job, which may depend on those added earlier. The request has passed
+    /// `with_script_options`.
     pub fn add(&mut self, request: JobRequest) -> Result<(), Failure> {
         let here = Here::find()?;
         let mut request = self.connection.completed(request, &mut self.referents)?;

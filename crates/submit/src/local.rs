@@ -17,8 +17,8 @@ pub fn is_stdin(path: impl AsRef<Path>) -> bool {
     [Path::new("-"), Path::new("/dev/stdin")].contains(&path.as_ref())
 }
 
-/// Makes `path` absolute. It may contain placeholders such as `%{CHUNK}`, so percent signs in the current directory
-/// `here` are escaped by doubling.
+/// Makes `path` absolute. It may contain placeholders such as `%{CHUNK}`, so percent signs in the
+/// current directory `here` are escaped by doubling.
 pub fn absolute_pattern(here: &Path, path: &Path) -> Vec<u8> {
     let here = wire::job::replace(here.as_os_str().as_bytes(), b"%", b"%%");
     Path::new(OsStr::from_bytes(&here))
@@ -27,7 +27,8 @@ pub fn absolute_pattern(here: &Path, path: &Path) -> Vec<u8> {
         .into_vec()
 }
 
-/// Returns a relative path without its `.` components. `None` if it is absolute, contains `..`, or nothing is left.
+/// Returns a relative path without its `.` components. `None` if it is absolute, contains `..`, or
+/// nothing is left.
 pub fn inner_path(path: &Path) -> Option<PathBuf> {
     let names = path
         .components()
@@ -83,8 +84,8 @@ pub struct LocalInput {
     pub is_unplaced: bool,
 }
 
-/// Parses `SRC[:DST]`, where SRC may be a pattern. File names may contain a `:`, so a word that names an existing file
-/// has no DST.
+/// Parses `SRC[:DST]`, where SRC may be a pattern. File names may contain a `:`, so a word that
+/// names an existing file has no DST.
 pub fn inputs(word: &OsStr) -> Result<Vec<LocalInput>, Failure> {
     let bytes = word.as_bytes();
     let (name, to) = match bytes

@@ -1,7 +1,7 @@
 //! Patterns of local files, such as `'*.csv'` in `--input`.
 //!
-//! An option takes one value, so its pattern has to be quoted, and is expanded here. Without quotes the shell expands
-//! it, and everything after the first file looks like the command.
+//! An option takes one value, so its pattern has to be quoted, and is expanded here. Without quotes
+//! the shell expands it, and everything after the first file looks like the command.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use client::report::Failure;
 use content::PathPattern;
 
-/// Returns the files that match a pattern, sorted. `None` if `word` contains no wildcard or names an existing file.
+/// Returns the files that match a pattern, sorted. `None` if `word` contains no wildcard or names
+/// an existing file.
 pub fn expand(word: &OsStr) -> Result<Option<Vec<PathBuf>>, Failure> {
     let Some(pattern) = word
         .to_str()

@@ -1,5 +1,6 @@
-//! Decides which files and variables of this machine a job takes along, so that its command does on a worker what it
-//! does here. It reads metadata and ignore files; `draft.rs` hashes and stores the result.
+//! Decides which files and variables of this machine a job takes along, so that its command does on
+//! a worker what it does here. It reads metadata and ignore files; `draft.rs` hashes and stores the
+//! result.
 
 mod chunk_files;
 mod folder;
@@ -144,7 +145,8 @@ fn mount(path: &Path, kind: MountKind) -> JobMount {
     }
 }
 
-/// Plans the files of a request whose variables are settled, and adds the variables that its software needs.
+/// Plans the files of a request whose variables are settled, and adds the variables that its
+/// software needs.
 pub fn plan(
     request: &mut JobRequest,
     rows: &LocalRows,

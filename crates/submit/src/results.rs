@@ -12,11 +12,12 @@ use wire::limit::INPUTS_MAX;
 use wire::record::JobRecord;
 use wire::{EntryKind, ErrorCode};
 
-/// Maximum number of chunks whose results the client lists itself. For a larger array, the worker lists the results
-/// when a program accesses them.
+/// Maximum number of chunks whose results the client lists itself. For a larger array, the worker
+/// lists the results when a program accesses them.
 const LISTED_MAX: u64 = 1_000;
 
-/// Maximum number of result directories placed directly in the working directory. Each is a separate input.
+/// Maximum number of result directories placed directly in the working directory. Each is a
+/// separate input.
 const DIRECTORIES_HERE_MAX: usize = 100;
 
 /// A stored input, and the path at which the program finds it.
@@ -193,8 +194,8 @@ fn as_one_input(
     let staged = match (&matches[..], exact) {
         ([file], Some(_)) if are_files => return PlacedInput::of_file(connection, file, path),
         _ if are_files && names_file => connection.join_results(&found)?,
-        // If the path names one directory, that directory becomes the input. `matches` is empty if it is a chunk's own
-        // directory, which has no entry in the results.
+        // If the path names one directory, that directory becomes the input. `matches` is empty if
+        // it is a chunk's own directory, which has no entry in the results.
         ([], Some(_)) | ([_], Some(_)) => {
             let top = matches
                 .first()
@@ -213,7 +214,8 @@ fn as_one_input(
     Ok(PlacedInput::new(staged, path))
 }
 
-/// Makes an input of each result, which the program finds in its working directory under the result's own name.
+/// Makes an input of each result, which the program finds in its working directory under the
+/// result's own name.
 fn place_here(
     connection: &mut Connection,
     notes: &dyn Notes,

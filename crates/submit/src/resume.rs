@@ -1,4 +1,5 @@
-//! `--resume`: finds the job to go on with, and checks that its finished chunks stand for the same work.
+//! `--resume`: finds the job to go on with, and checks that its finished chunks stand for the same
+//! work.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +14,8 @@ use wire::{ChunkState, EntryKind, ErrorCode, Hash};
 
 use crate::table;
 
-/// Lets `draft` take over the results of the job that `word` selects. An empty word is the newest from the same folder.
-/// `chunk_files` has today's files of single chunks.
+/// Lets `draft` take over the results of the job that `word` selects. An empty word is the newest
+/// from the same folder. `chunk_files` has today's files of single chunks.
 pub fn resumption(
     connection: &mut Connection,
     notes: &dyn Notes,

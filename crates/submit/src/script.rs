@@ -24,8 +24,8 @@ struct ScriptLine {
     flags: JobRequest,
 }
 
-/// The lines of the leading comment, with their numbers. Only scripts have one. As in Slurm, it ends at
-/// the first line that is neither blank nor a comment.
+/// The lines of the leading comment, with their numbers. Only scripts have one. As in Slurm, it
+/// ends at the first line that is neither blank nor a comment.
 fn comment(program: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let script = if program.starts_with(b"#!") {
         program
@@ -56,7 +56,8 @@ fn apparent_prefix(line: &[u8]) -> Option<&'static str> {
     PREFIXES.into_iter().find(is_its)
 }
 
-/// Refuses a script with Windows line endings: the carriage return would become part of its interpreter's name.
+/// Refuses a script with Windows line endings: the carriage return would become part of its
+/// interpreter's name.
 pub fn check_line_ends(path: &Path, program: &[u8]) -> Result<(), Failure> {
     if !comment(program)
         .next()
@@ -78,7 +79,8 @@ pub fn warn_of_unread(prefix: &str, path: &Path, program: &[u8], notes: &dyn Not
     }
 }
 
-/// Returns one warning for each kind of option line that has no effect, with the number of the first such line.
+/// Returns one warning for each kind of option line that has no effect, with the number of the
+/// first such line.
 fn unread(prefix: &str, program: &[u8]) -> Vec<String> {
     let comment_end = comment(program).count();
     let is_text = comment_end > 0 || !program.contains(&0);
@@ -115,8 +117,8 @@ fn unread(prefix: &str, program: &[u8]) -> Vec<String> {
     warnings
 }
 
-/// Warns if a command such as `bash job.sh` or `/home/ann/job.sh` names a local script with option lines.
-/// They count only if the script itself is sent as the program.
+/// Warns if a command such as `bash job.sh` or `/home/ann/job.sh` names a local script with option
+/// lines. They count only if the script itself is sent as the program.
 pub fn warn_of_unsent(command: &[OsString], notes: &dyn Notes) {
     for path in command
         .iter()
@@ -138,7 +140,8 @@ pub fn warn_of_unsent(command: &[OsString], notes: &dyn Notes) {
     }
 }
 
-/// Returns the options in those lines of the leading comment that begin with `prefix`. Trailing comments are ignored.
+/// Returns the options in those lines of the leading comment that begin with `prefix`. Trailing
+/// comments are ignored.
 pub fn options(prefix: &str, path: &Path, program: &[u8]) -> Result<Vec<OsString>, Failure> {
     let mut options = Vec::new();
     for (number, line) in comment(program) {
@@ -182,7 +185,8 @@ fn parse(place: &str, words: Vec<OsString>) -> Result<JobRequest, Failure> {
     Ok(read.flags)
 }
 
-/// Splits a line into words like a shell, with quotes, backslashes and comments. `None` = unclosed quote.
+/// Splits a line into words like a shell, with quotes, backslashes and comments. `None` = unclosed
+/// quote.
 fn words(line: &[u8]) -> Option<Vec<OsString>> {
     let mut words = Vec::new();
     let mut word: Option<Vec<u8>> = None;

@@ -276,8 +276,8 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let mut text = Vec::new();
     let mut length = 0;
     if is_stdin(path) {
-        // Do not reopen /dev/stdin: that would not advance our own descriptor, so `zg run` would warn that standard
-        // input was not read.
+        // Do not reopen /dev/stdin: that would not advance our own descriptor, so `zg run` would
+        // warn that standard input was not read.
         io::stdin()
             .lock()
             .take(FILE_SIZE_MAX + 1)
@@ -360,7 +360,8 @@ fn rows(path: &Path) -> Result<Cells, Failure> {
     }
 }
 
-/// Reads values that are separated by commas, or by what the header has instead: tabs or semicolons.
+/// Reads values that are separated by commas, or by what the header has instead: tabs or
+/// semicolons.
 fn separated(text: &[u8]) -> Result<Cells, String> {
     let header = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let delimiter = [b'\t', b',', b';']
@@ -399,7 +400,8 @@ fn separated(text: &[u8]) -> Result<Cells, String> {
     Ok((columns, cells))
 }
 
-/// Reads one object for each line. A value other than a string keeps the text that it has in the file.
+/// Reads one object for each line. A value other than a string keeps the text that it has in the
+/// file.
 fn json_lines(text: &[u8]) -> Result<Cells, String> {
     let mut columns = Vec::new();
     let mut cells = Vec::new();

@@ -1,4 +1,5 @@
-//! URLs in the options of a job. Each becomes a *transfer*: a job whose program lists, fetches or writes objects.
+//! URLs in the options of a job. Each becomes a *transfer*: a job whose program lists, fetches or
+//! writes objects.
 //!
 //! This machine never talks to the store. See `doc/decisions/0024-urls-and-secrets.md`.
 
@@ -29,8 +30,9 @@ use crate::{project, table};
 const READABLE: [&str; 4] = ["s3://", "hdfs://", "https://", "http://"];
 const WRITABLE: [&str; 2] = ["s3://", "hdfs://"];
 
-/// A transfer gets those variables and secrets of its job whose names begin with one of these, in any case. Others
-/// would be in the keys of an import, so changing them would fetch everything again.
+/// A transfer gets those variables and secrets of its job whose names begin with one of these, in
+/// any case. Others would be in the keys of an import, so changing them would fetch everything
+/// again.
 const STORE_PREFIXES: [&str; 8] = [
     "AWS_",
     "HADOOP_",
@@ -42,7 +44,8 @@ const STORE_PREFIXES: [&str; 8] = [
     "ZG_TRANSFER_TIMEOUT",
 ];
 
-/// Variables of this shell that say where a store is. They are sent by default, and none is a secret.
+/// Variables of this shell that say where a store is. They are sent by default, and none is a
+/// secret.
 const STORE_VARIABLES: [&str; 7] = [
     "AWS_ENDPOINT_URL",
     "AWS_ENDPOINT_URL_S3",
@@ -133,8 +136,8 @@ fn name_of(url: &str) -> &str {
         .unwrap_or(SINGLE_NAME)
 }
 
-/// Splits `URL[:DST]`. A colon before the path belongs to the port. One in a query or between digits, as in a time,
-/// belongs to the URL unless `./` follows.
+/// Splits `URL[:DST]`. A colon before the path belongs to the port. One in a query or between
+/// digits, as in a time, belongs to the URL unless `./` follows.
 fn split_target(word: &str) -> (&str, Option<&str>) {
     let host = word.find("://").map_or(0, |at| at + 3);
     let path = host
@@ -203,7 +206,8 @@ impl Transfers {
         base.secret.retain(|name| is_for_store(name));
         add_store_variables(&mut base);
 
-        // The program waits out the outages of the store itself, and its other errors would only be repeated.
+        // The program waits out the outages of the store itself, and its other errors would only be
+        // repeated.
         base.retries = Some(Count(2));
         base.retry_on = Some(
             "signal,oom,input_missing"
@@ -507,7 +511,8 @@ impl Write for OutageNotes<'_> {
     }
 }
 
-/// `--put`: submits a job for each of `drafts` that writes its accepted results, in the layout of `--get`.
+/// `--put`: submits a job for each of `drafts` that writes its accepted results, in the layout of
+/// `--get`.
 pub fn put(
     connection: &mut Connection,
     submitted: Submitted,

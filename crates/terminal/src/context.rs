@@ -7,8 +7,9 @@ use client::{Cluster, Connection};
 
 use crate::output::Output;
 
-/// The variable with an access token for whose account `zg` acts, instead of its own. The Python package sets it, so
-/// that the files which `zg` stores belong to the account that submits the jobs.
+/// The variable with an access token for whose account `zg` acts, instead of its own. The Python
+/// package sets it, so that the files which `zg` stores belong to the account that submits the
+/// jobs.
 const TOKEN_VARIABLE: &str = "ZG_AS_TOKEN";
 
 /// The exit code of `zg`, or why the command failed.

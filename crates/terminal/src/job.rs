@@ -8,7 +8,8 @@ use wire::record::JobRecord;
 
 use crate::output::Output;
 
-/// Makes later requests wait while the cluster restarts. The job is safe in the log, so there is no reason to give up.
+/// Makes later requests wait while the cluster restarts. The job is safe in the log, so there is no
+/// reason to give up.
 pub fn survive_restarts(connection: &mut Connection, output: &Output, number: u64) {
     connection.query_timeout = connection.timeout;
     connection.on_waiting = output.waiting_note(&format!(
@@ -31,7 +32,8 @@ pub fn wait_failure(error: ClientError, number: u64) -> Failure {
     Failure::from(error).hint(hint)
 }
 
-/// Requeues the selected chunks that are running. Returns the job and the number of chunks. Fails if none is running.
+/// Requeues the selected chunks that are running. Returns the job and the number of chunks. Fails
+/// if none is running.
 pub fn requeue(
     connection: &mut Connection,
     selector: &ChunkSelector,
@@ -39,7 +41,8 @@ pub fn requeue(
     let job = connection.job(&selector.job)?;
     let chunks = select_chunks(connection, &job, selector)?;
 
-    // A program that requeues its own chunk must see this command succeed, even though all its processes get SIGTERM.
+    // A program that requeues its own chunk must see this command succeed, even though all its
+    // processes get SIGTERM.
     // SAFETY: no handler is installed.
     unsafe { libc::signal(libc::SIGTERM, libc::SIG_IGN) };
 

@@ -42,7 +42,8 @@ impl Output {
         !self.json && !self.quiet
     }
 
-    /// Returns a callback that shows the progress of a transfer: a bar on a terminal, else a line every 10 s.
+    /// Returns a callback that shows the progress of a transfer: a bar on a terminal, else a line
+    /// every 10 s.
     pub fn transfer_progress(&self, clock: Clock) -> Option<OnProgress> {
         const BAR_AFTER: Duration = Duration::from_millis(500);
         const BAR_INTERVAL: Duration = Duration::from_millis(100);
@@ -92,7 +93,8 @@ impl Output {
         }))
     }
 
-    /// Returns a callback that notes on standard error why a request is waiting, followed by `advice`.
+    /// Returns a callback that notes on standard error why a request is waiting, followed by
+    /// `advice`.
     pub fn waiting_note(&self, advice: &str) -> Option<OnWaiting> {
         if !self.shows_progress() {
             return None;
@@ -147,8 +149,8 @@ impl Output {
         }
     }
 
-    /// Like `table`, but fits a terminal: the `expendable` columns are dropped in this order until the last column has
-    /// some room, and long cells are cut.
+    /// Like `table`, but fits a terminal: the `expendable` columns are dropped in this order until
+    /// the last column has some room, and long cells are cut.
     pub fn fitted_table(
         &self,
         headers: &[&str],
@@ -214,7 +216,8 @@ impl Output {
         self.table(&headers, &rows)
     }
 
-    /// Formats a table. Columns whose header starts with `>` are right-aligned; the column `STATE` is colored.
+    /// Formats a table. Columns whose header starts with `>` are right-aligned; the column `STATE`
+    /// is colored.
     pub fn table(&self, headers: &[&str], rows: &[Vec<String>]) -> String {
         let titles: Vec<&str> = headers
             .iter()

@@ -37,7 +37,8 @@ impl DevCluster {
     /// Starts `zg dev` with these options, and returns when the cluster is ready to run jobs.
     pub(crate) fn start(programs: &Path, purpose: &str, options: &[&str]) -> Result<DevCluster> {
         let zg = programs.join("zg");
-        // The directory's path must be short, because paths of Unix sockets are limited to about 100 bytes.
+        // The directory's path must be short, because paths of Unix sockets are limited to about
+        // 100 bytes.
         let folder = std::env::temp_dir().join(format!("zg-{purpose}-{}", std::process::id()));
         let log = folder.join("dev.log");
         std::fs::create_dir(&folder)
@@ -121,7 +122,8 @@ fn remove(folder: &Path) {
     }
 }
 
-/// Runs the command `zg` with `arguments` against the cluster in the directory `cluster`, and returns its output.
+/// Runs the command `zg` with `arguments` against the cluster in the directory `cluster`, and
+/// returns its output.
 pub(crate) fn zg(mut zg: Command, cluster: &Path, arguments: &[&str]) -> Result<String> {
     output_of(zg.args(arguments).env("ZG_CLUSTER", cluster))
 }

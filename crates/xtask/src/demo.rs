@@ -1,7 +1,7 @@
 //! `cargo xtask demo`: a cluster on this machine draws the Mandelbrot set.
 //!
-//! The first job draws 16 strips, each as a chunk of its own; the second joins them. The result must equal the picture
-//! that the same program draws without a cluster.
+//! The first job draws 16 strips, each as a chunk of its own; the second joins them. The result
+//! must equal the picture that the same program draws without a cluster.
 
 use crate::cluster::{self, DevCluster};
 use crate::{Result, output, root, setup};

@@ -1,7 +1,8 @@
-//! `cargo xtask dist`: builds the released program, and the packages that contain it, in `target/dist`.
+//! `cargo xtask dist`: builds the released program, and the packages that contain it, in
+//! `target/dist`.
 //!
-//! The program has libzmq and libsodium inside, and is linked against an old glibc with Zig's toolchain. See decision
-//! 0001.
+//! The program has libzmq and libsodium inside, and is linked against an old glibc with Zig's
+//! toolchain. See decision 0001.
 
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,7 @@
 //! `cargo xtask manual`: builds the manual with mdBook, in `target/manual`.
 //!
-//! The pages link to files all over the repository, so that they read well as plain files. mdBook has one source
-//! directory, and therefore gets a copy of the repository's files.
+//! The pages link to files all over the repository, so that they read well as plain files. mdBook
+//! has one source directory, and therefore gets a copy of the repository's files.
 
 use crate::{Result, output, read, run, shell, target, write};
 

@@ -1,8 +1,9 @@
-//! `cargo xtask soak nemesis`: injects faults into a real cluster under load, and checks its guarantees.
+//! `cargo xtask soak nemesis`: injects faults into a real cluster under load, and checks its
+//! guarantees.
 //!
-//! The load (`crates/client/examples/load`) writes a history of all answers, and its chunks write a journal. Faults are written
-//! into the history too, so that all times come from the same clock. Each fault begins when the cluster has recovered from
-//! the one before.
+//! The load (`crates/client/examples/load`) writes a history of all answers, and its chunks write a
+//! journal. Faults are written into the history too, so that all times come from the same clock.
+//! Each fault begins when the cluster has recovered from the one before.
 
 mod disk;
 mod fault;
@@ -37,8 +38,8 @@ pub(crate) const USAGE: &str = "Options of the nemesis:
 
 /// The longest time between the recovery of the cluster and the next fault.
 const PAUSE_MAX_MS: u64 = 3_000;
-/// How long a fault lasts, except for kills. The range covers the cluster's timeouts, so some faults outlast them and
-/// others do not.
+/// How long a fault lasts, except for kills. The range covers the cluster's timeouts, so some
+/// faults outlast them and others do not.
 const FAULT_MS: std::ops::Range<u64> = 1_000..10_000;
 /// How long the load runs before the first fault and after the last one.
 const QUIET: Duration = Duration::from_secs(3);
@@ -112,8 +113,9 @@ fn parse_faults(list: &str) -> Result<Vec<Fault>> {
     Ok(groups?.concat())
 }
 
-/// Runs `cargo xtask nemesis-inside` with these options in a mount namespace of its own, which contains the networks and
-/// disks of the cluster. The kernel removes them when the run ends or is killed.
+/// Runs `cargo xtask nemesis-inside` with these options in a mount namespace of its own, which
+/// contains the networks and disks of the cluster. The kernel removes them when the run ends or is
+/// killed.
 pub(crate) fn nemesis(options: &[&str]) -> Result {
     let dir = machines::dir();
     let remove_dir = || match std::fs::remove_dir_all(&dir) {
@@ -183,8 +185,8 @@ pub(crate) fn run_inside(words: &[&str]) -> Result {
     }
 }
 
-/// Runs a cluster under load, injects faults, and copies its logs to the report. Returns a message for each process that ended
-/// unexpectedly, and for each fault of the restore.
+/// Runs a cluster under load, injects faults, and copies its logs to the report. Returns a message
+/// for each process that ended unexpectedly, and for each fault of the restore.
 fn run_cluster(options: &Options, seed: u64, programs: &Path) -> Result<Vec<String>> {
     let mut builds = options
         .from

@@ -1,4 +1,5 @@
-//! `cargo xtask reference`: writes doc/reference and doc/wire.md. Tests check that they are current.
+//! `cargo xtask reference`: writes doc/reference and doc/wire.md. Tests check that they are
+//! current.
 
 use std::process::Command;
 

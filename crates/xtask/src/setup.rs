@@ -165,7 +165,8 @@ pub(crate) fn install(packages: &[&str]) -> Result {
     )
 }
 
-/// Installs Python packages into a folder of the target directory. Returns the path of that environment's Python.
+/// Installs Python packages into a folder of the target directory. Returns the path of that
+/// environment's Python.
 pub(crate) fn python_packages(folder: &str, requirements: &[&str]) -> Result<String> {
     let folder = target()?.join(folder);
     let python = folder.join("bin/python").to_string_lossy().into_owned();

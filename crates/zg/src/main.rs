@@ -1,4 +1,5 @@
-//! The `zg` command line. The commands are in `commands/`, and what they share for printing is in `ui/`.
+//! The `zg` command line. The commands are in `commands/`, and what they share for printing is in
+//! `ui/`.
 
 mod commands;
 mod help;

@@ -1,7 +1,7 @@
 //! The roles of a cluster as commands of `zg`.
 //!
-//! `zg master` is the same program as `zg-master`, and so is a link to `zg` with that name. A role reads its arguments
-//! itself, before anything else happens in this process.
+//! `zg master` is the same program as `zg-master`, and so is a link to `zg` with that name. A role
+//! reads its arguments itself, before anything else happens in this process.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;

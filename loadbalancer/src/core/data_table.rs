@@ -1,8 +1,9 @@
 //! Remembers which workers were given which data.
 //!
-//! The table is filled from this load balancer's own assignments. Workers report nothing, so an entry may be stale:
-//! the worker may have evicted the data, or never read it. That costs one fetch, as does a missing entry. The table
-//! has a fixed maximum size, and drops the keys that were assigned longest ago.
+//! The table is filled from this load balancer's own assignments. Workers report nothing, so an
+//! entry may be stale: the worker may have evicted the data, or never read it. That costs one
+//! fetch, as does a missing entry. The table has a fixed maximum size, and drops the keys that were
+//! assigned longest ago.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +36,8 @@ pub enum DataKey {
 /// What the ranges under a key count.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Numbering {
-    /// The numbers of the chunks. They mean the same in all arrays without gaps, such as `1-100` and `40-60`.
+    /// The numbers of the chunks. They mean the same in all arrays without gaps, such as `1-100`
+    /// and `40-60`.
     Numbers,
     /// The positions of the chunks in the array with this hash.
     Positions(Hash),
@@ -70,10 +72,12 @@ impl DataTable {
         self.keys.get(key)
     }
 
-    /// Records that a worker was given shared data. `exists` is false for workers that have left the cluster.
+    /// Records that a worker was given shared data. `exists` is false for workers that have left
+    /// the cluster.
     pub fn add_whole(&mut self, key: DataKey, node: NodeId, exists: impl Fn(&NodeId) -> bool) {
         self.change(key, |holders| {
-            // Guests come and go. Dropping them whenever the set has doubled takes constant time on average.
+            // Guests come and go. Dropping them whenever the set has doubled takes constant time on
+            // average.
             if holders.whole.insert(node) && holders.whole.len().is_power_of_two() {
                 holders.whole.retain(exists);
             }

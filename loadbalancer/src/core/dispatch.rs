@@ -1,11 +1,12 @@
 //! Assigns chunks to workers on which they can start at once.
 //!
-//! A chunk is *held* while it is assigned to a worker, whether queued or running. A *held job* is something else: a job
-//! that is on hold or has not reached its start time.
+//! A chunk is *held* while it is assigned to a worker, whether queued or running. A *held job* is
+//! something else: a job that is on hold or has not reached its start time.
 //!
-//! A job gets room on a worker only if it is the first in order (`order.rs`) that fits there. Among the workers with
-//! room it takes the best (`search.rs`). Jobs that it overtakes get their reservations first (`reservation.rs`). When
-//! nothing more fits, short chunks are prefetched (`prefetch.rs`).
+//! A job gets room on a worker only if it is the first in order (`order.rs`) that fits there. Among
+//! the workers with room it takes the best (`search.rs`). Jobs that it overtakes get their
+//! reservations first (`reservation.rs`). When nothing more fits, short chunks are prefetched
+//! (`prefetch.rs`).
 
 use std::collections::BTreeSet;
 
@@ -15,9 +16,11 @@ use super::order::PlaceInLine;
 use super::reservation::SEARCH_INTERVAL;
 use super::{LoadBalancer, Timer};
 
-/// Maximum number of starts, and of workers and shapes that are found to have none, in one turn of the shell's loop.
+/// Maximum number of starts, and of workers and shapes that are found to have none, in one turn of
+/// the shell's loop.
 const DECISIONS_MAX: usize = 256;
-/// How often a start may move to a better worker, and from there to a job that is first in order for that worker.
+/// How often a start may move to a better worker, and from there to a job that is first in order
+/// for that worker.
 const MOVES_MAX: usize = 3;
 
 /// A job, and a worker that has room for it.
@@ -87,8 +90,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Makes one decision about a fresh worker or shape. Returns false if there is none. A worker on which nothing more
-    /// fits is added to `full`.
+    /// Makes one decision about a fresh worker or shape. Returns false if there is none. A worker
+    /// on which nothing more fits is added to `full`.
     fn decide(&mut self, full: &mut BTreeSet<NodeId>) -> bool {
         if let Some(node) = self.indexes.fresh_workers.first().copied() {
             match self.placing_on(node) {
@@ -119,7 +122,8 @@ impl LoadBalancer {
         })
     }
 
-    /// Starts chunks of this job, unless a job that it would overtake can start or needs a reservation.
+    /// Starts chunks of this job, unless a job that it would overtake can start or needs a
+    /// reservation.
     fn start_or_reserve(&mut self, mut placing: Placing) {
         let mut has_reserved = false;
         let place_now = |this: &Self| {
@@ -158,7 +162,8 @@ impl LoadBalancer {
         self.start(placing.place.job.job, placing.node);
     }
 
-    /// Assigns as many chunks of a job as fit on the worker, but none that should go to another job.
+    /// Assigns as many chunks of a job as fit on the worker, but none that should go to another
+    /// job.
     fn start(&mut self, job: JobId, node: NodeId) {
         let job = self.stage_for(job, node);
         let view = &self.log.jobs[&job];

@@ -1,8 +1,9 @@
 //! Becoming primary, and the grace period for silent workers.
 //!
-//! A new primary does not know which chunks earlier epochs assigned. It asks each worker for its inventory: the list of
-//! chunks that the worker holds. Chunks that a silent worker may hold are assigned only after the grace period has
-//! passed, and after all log entries written by then have been read.
+//! A new primary does not know which chunks earlier epochs assigned. It asks each worker for its
+//! inventory: the list of chunks that the worker holds. Chunks that a silent worker may hold are
+//! assigned only after the grace period has passed, and after all log entries written by then have
+//! been read.
 
 use wire::query::{AnyQuestion, GetStatus};
 use wire::{Answer, BootNonce, NodeId, PeerId, Query, Record};
@@ -77,8 +78,8 @@ impl LoadBalancer {
         self.reset_indexes();
     }
 
-    /// After the grace period, asks the leader for its log index. Our view must reach that index before chunks of
-    /// silent workers are reassigned.
+    /// After the grace period, asks the leader for its log index. Our view must reach that index
+    /// before chunks of silent workers are reassigned.
     pub(super) fn check_grace_period(&mut self) {
         let Some(own) = &mut self.primary else { return };
         if !matches!(
@@ -122,8 +123,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Ends the grace period if the view has caught up. Chunks that silent workers may hold from earlier epochs can
-    /// then be assigned.
+    /// Ends the grace period if the view has caught up. Chunks that silent workers may hold from
+    /// earlier epochs can then be assigned.
     pub(super) fn end_grace_period(&mut self) {
         let reached = self.log.index;
         let Some(own) = &mut self.primary else { return };
@@ -131,7 +132,8 @@ impl LoadBalancer {
             return;
         }
         own.grace_period = GracePeriod::Over;
-        // A worker with a deferred inventory is not silent: it has answered, but our view of the log lags.
+        // A worker with a deferred inventory is not silent: it has answered, but our view of the
+        // log lags.
         let is_silent = |node: &NodeId| self.workers[node].deferred_inventory.is_none();
         let silent_workers = self.unknown.extract_if(.., is_silent).count();
         self.note(format!(

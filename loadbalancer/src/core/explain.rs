@@ -1,4 +1,5 @@
-//! Answers the question why a job waits, from the same views and with the same checks as a dispatch.
+//! Answers the question why a job waits, from the same views and with the same checks as a
+//! dispatch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +15,8 @@ use super::{Action, LoadBalancer};
 
 /// Maximum number of workers in each list of an answer.
 const PAUSED_MAX: usize = 16;
-/// Number of workers of each kind that an answer is based on. Every waiting `zg run` asks, so it must not cost more in
-/// a large cluster.
+/// Number of workers of each kind that an answer is based on. Every waiting `zg run` asks, so it
+/// must not cost more in a large cluster.
 const LOOKS_MAX: usize = 32;
 
 impl LoadBalancer {
@@ -114,7 +115,8 @@ impl LoadBalancer {
                 kept.min_by_key(|worker| self.opening(worker, view).map(|opening| opening.key()));
             let soonest = kept.or_else(|| self.workers.get(self.soonest_workers(job).first()?));
 
-            // A reservation is computed only when another job could take the room. The first job in order would get it.
+            // A reservation is computed only when another job could take the room. The first job in
+            // order would get it.
             let is_first = explanation.accounts_ahead == 0 && explanation.jobs_ahead == 0;
             explanation.kept_worker = soonest
                 .filter(|_| kept.is_some() || is_first)
@@ -245,7 +247,8 @@ impl LoadBalancer {
             let need = view.need_on(&worker.kind);
             let is_kept = self.indexes.reservations.job_of(worker.node).is_some();
             if room.count_of(&need) == 0 {
-                // Otherwise the free GPUs are fractions, the free memory is in use, or all slots are taken.
+                // Otherwise the free GPUs are fractions, the free memory is in use, or all slots
+                // are taken.
                 let hidden = match need.resources.gpus_milli {
                     1.. => ResourceName::Gpus,
                     0 if need.is_memory_reserved && room.slots > 0 => ResourceName::Memory,

@@ -10,7 +10,8 @@ use wire::{ChunkRange, NodeId};
 pub struct ChunkHolders {
     /// The latest holder of each chunk.
     latest: RangeMap<NodeId>,
-    /// Workers that held a chunk when another one got it too. That happens only after a loss or a take-over.
+    /// Workers that held a chunk when another one got it too. That happens only after a loss or a
+    /// take-over.
     others: BTreeSet<NodeId>,
 }
 

@@ -1,7 +1,8 @@
 //! Keeps the indexes equal to the views of workers and jobs.
 //!
-//! Code that changes a view marks it as stale, and `refresh` derives the rest. If a waiting chunk fits on a worker, then
-//! that worker or the chunk's shape is *fresh*, so a dispatch looks at nothing else.
+//! Code that changes a view marks it as stale, and `refresh` derives the rest. If a waiting chunk
+//! fits on a worker, then that worker or the chunk's shape is *fresh*, so a dispatch looks at
+//! nothing else.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -235,7 +236,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Records that a chunk of the job has succeeded, which blames the workers on which it has only failed.
+    /// Records that a chunk of the job has succeeded, which blames the workers on which it has only
+    /// failed.
     pub(super) fn on_job_succeeded(&mut self, job: JobId) {
         let Some(view) = self.log.jobs.get_mut(&job) else {
             return;
@@ -277,11 +279,12 @@ impl LoadBalancer {
             .extend(view.listed.as_ref().map(|job| job.shape.clone()));
     }
 
-    /// False if the job has to wait for workers that have not reported their chunks since the take-over.
+    /// False if the job has to wait for workers that have not reported their chunks since the
+    /// take-over.
     pub(super) fn is_known_enough(&self, view: &JobView) -> bool {
-        // A silent worker may hold chunks of older jobs, but none of a job that was accepted in our epoch: to assign
-        // them, another load balancer would have had to read the log past the entry that made us primary. Its chunks
-        // may use up limits and pools, though.
+        // A silent worker may hold chunks of older jobs, but none of a job that was accepted in our
+        // epoch: to assign them, another load balancer would have had to read the log past the
+        // entry that made us primary. Its chunks may use up limits and pools, though.
         let order = &self.indexes.order;
         let is_bounded = || order.is_limited(view.owner.account) || order.uses_pool(&view.shape);
         self.unknown.is_empty() || Some(view.accepted_in_epoch) == self.epoch() && !is_bounded()

@@ -1,4 +1,5 @@
-//! Invariants of the core. Tests and the simulator check them between steps; no message may break them.
+//! Invariants of the core. Tests and the simulator check them between steps; no message may break
+//! them.
 
 use wire::range_map::RangeMap;
 use wire::{ChunkSet, JobId, NodeId};

@@ -11,7 +11,8 @@ use super::data_table::{DataKey, Numbering};
 
 /// Up to this many bytes are fetched so quickly that they do not affect any choice.
 pub const NEGLIGIBLE_BYTES: u64 = MIB as u64;
-/// What the results of one chunk count as. The log that a load balancer reads does not have their size.
+/// What the results of one chunk count as. The log that a load balancer reads does not have their
+/// size.
 const RESULT_BYTES: u64 = 2 * NEGLIGIBLE_BYTES;
 /// Number of a job's shared inputs that count, the largest first.
 const SHARED_INPUTS_MAX: usize = 4;

@@ -1,6 +1,7 @@
 //! The load of a worker: its last credit, plus the assignments that it has not acknowledged yet.
 //!
-//! Shares, limits and pools are sums of loads. The load of a silent worker counts until its chunks are recorded as lost.
+//! Shares, limits and pools are sums of loads. The load of a silent worker counts until its chunks
+//! are recorded as lost.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use wire::{AccountId, ChunkRange, Instant, JobId, Resources};
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WorkerLoad {
     pub room: WorkerRoom,
-    /// The room without the resources of reserved containers that are not running. `None` if there are none.
+    /// The room without the resources of reserved containers that are not running. `None` if there
+    /// are none.
     pub room_beside_services: Option<WorkerRoom>,
     /// Number of further chunks that may be sent.
     pub chunks: u64,
@@ -39,7 +41,8 @@ pub struct SentRange {
     pub range: ChunkRange,
     pub attempt: u32,
     pub need: ChunkNeed,
-    /// Set if the chunks are prefetched: the number of the job's chunks that held resources on the worker.
+    /// Set if the chunks are prefetched: the number of the job's chunks that held resources on the
+    /// worker.
     pub behind: Option<u32>,
     /// The time by which a chunk that starts at once has ended; `None` = it has no time limit.
     pub ends_at: Option<Instant>,
@@ -67,7 +70,8 @@ impl WorkerLoad {
             ..JobLoad::default()
         });
 
-        // If the chunks that a prefetched range was to wait behind have ended meanwhile, it takes their resources again.
+        // If the chunks that a prefetched range was to wait behind have ended meanwhile, it takes
+        // their resources again.
         let holding = behind.map_or(range.count, |behind| {
             behind.saturating_sub(of_job.holding).min(range.count)
         });
@@ -91,8 +95,8 @@ impl WorkerLoad {
     }
 }
 
-/// When the resources of a worker become free, in order. Only whole GPUs are counted: those that fractions use become
-/// free together, when the last fraction has ended.
+/// When the resources of a worker become free, in order. Only whole GPUs are counted: those that
+/// fractions use become free together, when the last fraction has ended.
 pub fn freeings<'a>(
     credit: &Credit,
     unanswered: impl Iterator<Item = &'a SentRange>,

@@ -208,7 +208,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Removes ended chunks from all workers. If the chunks were canceled or aborted, sends kills to their workers.
+    /// Removes ended chunks from all workers. If the chunks were canceled or aborted, sends kills
+    /// to their workers.
     fn on_chunks_ended(&mut self, job: JobId, state: ChunkState, ranges: &[ChunkRange]) {
         let Some(view) = self.log.jobs.get_mut(&job) else {
             return;
@@ -300,8 +301,8 @@ impl LoadBalancer {
         self.on_holding_less(node);
     }
 
-    /// Takes the chunks of a job from the workers on which it is no longer placed. This does not wait for their answer,
-    /// because a worker that was dismissed may never give one.
+    /// Takes the chunks of a job from the workers on which it is no longer placed. This does not
+    /// wait for their answer, because a worker that was dismissed may never give one.
     pub(super) fn take_from_dismissed(&mut self, job: JobId) {
         let view = &self.log.jobs[&job];
         let Some(placed) = &view.shape.placement else {
@@ -362,7 +363,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Removes a job that has ended or is missing from a snapshot, and sends kills to workers that hold its chunks.
+    /// Removes a job that has ended or is missing from a snapshot, and sends kills to workers that
+    /// hold its chunks.
     pub(super) fn on_job_ended(&mut self, job: JobId) {
         self.end_claims(job);
         let Some(view) = self.log.jobs.remove(&job) else {
@@ -412,10 +414,11 @@ impl LoadBalancer {
 
         // A snapshot repeats registrations that the view already had.
         let is_new = record.boot > std::mem::replace(&mut worker.registered, record.boot);
-        // No earlier epoch can have assigned chunks to this boot. A primary assigns chunks to a boot only after reading
-        // its registration: the worker sends no inventory before its `node_welcome`, and the inventory is deferred
-        // until the view has reached the index in that welcome. This registration follows the start of our epoch in the
-        // log, so an earlier primary that has read it has already stepped down.
+        // No earlier epoch can have assigned chunks to this boot. A primary assigns chunks to a
+        // boot only after reading its registration: the worker sends no inventory before its
+        // `node_welcome`, and the inventory is deferred until the view has reached the index in
+        // that welcome. This registration follows the start of our epoch in the log, so an earlier
+        // primary that has read it has already stepped down.
         if is_primary && is_after_grant && is_new && is_current {
             self.unknown.remove(&record.node);
         }

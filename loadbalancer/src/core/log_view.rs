@@ -1,7 +1,7 @@
 //! The masters' log, as far as this load balancer has read it.
 //!
-//! The log is authoritative: it records which chunks have not ended, their current attempts, and which load balancer is
-//! primary. Reports of workers are checked against it.
+//! The log is authoritative: it records which chunks have not ended, their current attempts, and
+//! which load balancer is primary. Reports of workers are checked against it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -65,7 +65,8 @@ impl LogView {
             .filter(move |(_, view)| view.is_service && fits(view))
     }
 
-    /// False if the node is sold to an exclusive job, and jobs of this shape are not placed on it alone.
+    /// False if the node is sold to an exclusive job, and jobs of this shape are not placed on it
+    /// alone.
     pub fn admits(&self, node: NodeId, shape: &JobShape) -> bool {
         let is_for_it = shape
             .placement
@@ -131,7 +132,8 @@ pub struct JobView {
     delayed: BTreeMap<Instant, ChunkSet>,
     /// The current attempt of each chunk that is past its first attempt.
     pub attempts: RangeMap<u32>,
-    /// The epoch of this load balancer in which the job was accepted; 0 = it was accepted before we became primary.
+    /// The epoch of this load balancer in which the job was accepted; 0 = it was accepted before we
+    /// became primary.
     pub accepted_in_epoch: u64,
     pub holders: ChunkHolders,
     pub data: JobData,
@@ -264,7 +266,8 @@ impl JobView {
         })
     }
 
-    /// True if the job is on hold or has not reached its start time. Unrelated to chunks that workers hold.
+    /// True if the job is on hold or has not reached its start time. Unrelated to chunks that
+    /// workers hold.
     pub fn is_on_hold(&self) -> bool {
         self.control.is_held || self.control.begin_at.is_some()
     }
@@ -369,8 +372,8 @@ impl JobView {
             .map(|(range, _)| range)
     }
 
-    /// The lowest unheld chunks for a worker. `holding` of the job's chunks are there already. If others are elsewhere,
-    /// they are left the chunks that have failed on this worker.
+    /// The lowest unheld chunks for a worker. `holding` of the job's chunks are there already. If
+    /// others are elsewhere, they are left the chunks that have failed on this worker.
     pub fn next_in_order(&self, node: NodeId, holding: u32) -> Option<ChunkRange> {
         let is_choosy =
             self.holding > u64::from(holding) || self.trials.paused_until(node).is_some();
@@ -382,7 +385,8 @@ impl JobView {
         untried.or_else(|| Some(self.unheld_ranges().next()?.0))
     }
 
-    /// Removes and returns the beginning of an unheld range: at most `count_max` chunks of one attempt.
+    /// Removes and returns the beginning of an unheld range: at most `count_max` chunks of one
+    /// attempt.
     pub fn take_unheld(&mut self, run: ChunkRange, count_max: u64) -> (ChunkRange, u32) {
         let (attempt, end) = self.attempts.run_at(run.first);
         let count = count_max
@@ -395,8 +399,8 @@ impl JobView {
 
     /// Sets the current attempt of the chunks in `range` that have not ended.
     pub fn set_attempt(&mut self, range: ChunkRange, attempt: u32) {
-        // Only the primary ends retry delays. If this is a standby, the primary may already have started chunks that
-        // are still delayed here.
+        // Only the primary ends retry delays. If this is a standby, the primary may already have
+        // started chunks that are still delayed here.
         let started: Vec<ChunkRange> = self
             .delayed
             .values()

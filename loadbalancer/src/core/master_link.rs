@@ -52,7 +52,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Sends a heartbeat to every master, since any of them may lead next and should know this boot by then.
+    /// Sends a heartbeat to every master, since any of them may lead next and should know this boot
+    /// by then.
     pub(super) fn send_heartbeat(&mut self) {
         self.blames.expire(self.now);
         let suspects: Vec<NodeId> = self.blames.suspects().take(SUSPECTS_MAX).collect();

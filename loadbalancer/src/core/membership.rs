@@ -1,8 +1,8 @@
 //! Registers workers, requests their inventories, and detects lost ones.
 //!
-//! If a worker has been silent for the grace period, the primary asks the leader to record it as lost. The leader
-//! refuses if it has recently received a message from that worker. The worker's chunks are released only when the log
-//! records the loss.
+//! If a worker has been silent for the grace period, the primary asks the leader to record it as
+//! lost. The leader refuses if it has recently received a message from that worker. The worker's
+//! chunks are released only when the log records the loss.
 //!
 //! Each worker has one time at which it is checked next, so nothing here visits all workers.
 
@@ -14,7 +14,8 @@ use super::{Action, LoadBalancer, REPEAT_INTERVAL, Timer};
 
 /// Minimum time from one check of a worker to the next, unless something happens in between.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
-/// The notice that a boot has stopped cleanly may arrive this long after the first message of the next boot.
+/// The notice that a boot has stopped cleanly may arrive this long after the first message of the
+/// next boot.
 const STOP_NOTICE_WAIT: Duration = Duration::from_millis(100);
 /// Maximum number of workers that are checked in one turn of the shell's loop.
 const CHECKS_MAX: usize = 1024;
@@ -63,7 +64,8 @@ impl LoadBalancer {
         true
     }
 
-    /// Registers the sender of a message and its connection. Returns false if the message is from an old boot.
+    /// Registers the sender of a message and its connection. Returns false if the message is from
+    /// an old boot.
     pub(super) fn on_message_from(&mut self, peer: PeerId, node: NodeId, boot: BootNonce) -> bool {
         if !self.register_boot(node, boot) {
             return false;
@@ -128,7 +130,8 @@ impl LoadBalancer {
             && worker.silence == Silence::No
     }
 
-    /// Requests an inventory if the worker has sent none in this epoch, or if a newer one is needed.
+    /// Requests an inventory if the worker has sent none in this epoch, or if a newer one is
+    /// needed.
     pub(super) fn request_inventory_if_unknown(&mut self, node: NodeId) {
         let (Some(epoch), Some(worker)) = (self.epoch(), self.workers.get(&node)) else {
             return;
@@ -138,8 +141,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Requests an inventory if the view shows the worker holding chunks at an outdated attempt. The worker may have
-    /// discarded these chunks already, after their results were confirmed.
+    /// Requests an inventory if the view shows the worker holding chunks at an outdated attempt.
+    /// The worker may have discarded these chunks already, after their results were confirmed.
     fn request_inventory_if_stale(&mut self, node: NodeId) {
         let (Some(epoch), Some(worker)) = (self.epoch(), self.workers.get(&node)) else {
             return;
@@ -148,7 +151,8 @@ impl LoadBalancer {
             return;
         }
 
-        // This includes our own assignments: a snapshot may have skipped the entry that released them.
+        // This includes our own assignments: a snapshot may have skipped the entry that released
+        // them.
         let is_stale = worker.held.jobs().any(|(job, map)| {
             let view = self
                 .log
@@ -169,8 +173,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Requests an inventory, at most once per interval, and not while an earlier one is deferred until our view of the
-    /// log catches up.
+    /// Requests an inventory, at most once per interval, and not while an earlier one is deferred
+    /// until our view of the log catches up.
     pub(super) fn request_inventory(&mut self, node: NodeId, epoch: u64) {
         let Some(worker) = self.workers.get_mut(&node) else {
             return;
@@ -295,8 +299,8 @@ impl LoadBalancer {
         if worker.has_stopped() {
             return Some(self.now);
         }
-        // In a new epoch, the worker's silence is measured from the start of the epoch until its first inventory
-        // arrives.
+        // In a new epoch, the worker's silence is measured from the start of the epoch until its
+        // first inventory arrives.
         let received_at = if worker.inventory_epoch == own.number {
             worker.last_received
         } else {
@@ -327,7 +331,8 @@ impl LoadBalancer {
         self.checks.extend(at.map(|at| (at, node)));
     }
 
-    /// Drops the view of a worker that is gone, not registered, and holds nothing. Otherwise schedules its check.
+    /// Drops the view of a worker that is gone, not registered, and holds nothing. Otherwise
+    /// schedules its check.
     pub(super) fn drop_or_schedule(&mut self, node: NodeId) {
         let worker = &self.workers[&node];
         let is_gone = worker.has_stopped() || worker.silence == Silence::Lost;
@@ -344,8 +349,8 @@ impl LoadBalancer {
         self.blames.forget(node);
     }
 
-    /// Asks the leader to record the chunks of the worker's earlier boots as lost. If the worker is silent or has
-    /// stopped, does the same for the chunks of its current boot.
+    /// Asks the leader to record the chunks of the worker's earlier boots as lost. If the worker is
+    /// silent or has stopped, does the same for the chunks of its current boot.
     pub(super) fn propose_loss(&mut self, node: NodeId) {
         let (Some(own), Some(worker)) = (&self.primary, self.workers.get(&node)) else {
             return;

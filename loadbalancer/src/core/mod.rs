@@ -1,11 +1,12 @@
 //! The decisions of a load balancer: which worker runs which chunk.
 //!
-//! The log of the masters (`log_view`) records which chunks have not ended and which load balancer is primary. Workers
-//! (`worker_view`) report which chunks they hold and which resources are free. A load balancer starts without state
-//! and requests both. Until it has them, it assigns only chunks that no worker can hold.
+//! The log of the masters (`log_view`) records which chunks have not ended and which load balancer
+//! is primary. Workers (`worker_view`) report which chunks they hold and which resources are free.
+//! A load balancer starts without state and requests both. Until it has them, it assigns only
+//! chunks that no worker can hold.
 //!
-//! `dispatch` chooses chunks and workers, with the help of `indexes` that are derived from both views. `placement`
-//! prefers the workers that have the data of a chunk.
+//! `dispatch` chooses chunks and workers, with the help of `indexes` that are derived from both
+//! views. `placement` prefers the workers that have the data of a chunk.
 
 #![warn(
     clippy::wildcard_enum_match_arm,
@@ -78,11 +79,13 @@ pub struct CoreConfig {
 /// An input of the core.
 #[derive(Clone, Copy, Debug)]
 pub enum Event<'a> {
-    /// The first frame of a message. The sender's identity and its right to send this kind have been checked.
+    /// The first frame of a message. The sender's identity and its right to send this kind have
+    /// been checked.
     Received { from: PeerId, frame: &'a [u8] },
     /// A connection has closed. Its id is never used again.
     PeerGone { peer: PeerId },
-    /// The answer to `Action::Connect`: the id of the new connection, which may not be established yet.
+    /// The answer to `Action::Connect`: the id of the new connection, which may not be established
+    /// yet.
     Connecting {
         peer: PeerId,
         address: &'a MasterAddress,
@@ -127,8 +130,8 @@ enum Timer {
     Check,
     /// The grace period has passed, or the leader has not answered the query that follows it.
     Grace,
-    /// Assign chunks. Every event that adds chunks or capacity sets this timer to now, so that a turn of the shell's
-    /// loop dispatches once.
+    /// Assign chunks. Every event that adds chunks or capacity sets this timer to now, so that a
+    /// turn of the shell's loop dispatches once.
     Dispatch,
 }
 
@@ -258,7 +261,8 @@ impl LoadBalancer {
         }
 
         if self.masters.target() != self.watch.to {
-            // The open watch may have gone to a master that is not the leader, so send it to the new target.
+            // The open watch may have gone to a master that is not the leader, so send it to the
+            // new target.
             self.send_watch();
         }
         actions.append(&mut self.actions);
@@ -307,7 +311,8 @@ impl LoadBalancer {
             .collect()
     }
 
-    /// The reservation on a worker, unless its job has reached a limit since. For tests and the simulator.
+    /// The reservation on a worker, unless its job has reached a limit since. For tests and the
+    /// simulator.
     pub fn kept_for(&self, worker: NodeId) -> Option<KeptFor> {
         let kept = self.indexes.reservations.on(worker)?;
         self.opening(self.workers.get(&worker)?, self.log.jobs.get(&kept.job)?)
@@ -320,7 +325,8 @@ impl LoadBalancer {
         Some((view.credit.as_ref()?, view.acked))
     }
 
-    /// How many workers, kinds, shapes and jobs all searches have looked at so far. For tests and benchmarks.
+    /// How many workers, kinds, shapes and jobs all searches have looked at so far. For tests and
+    /// benchmarks.
     pub fn steps(&self) -> u64 {
         self.steps.get()
     }
@@ -420,7 +426,8 @@ impl LoadBalancer {
             .expect("the worker is registered")
     }
 
-    /// A worker no longer holds these ranges. Makes the pending chunks that no other worker holds available again.
+    /// A worker no longer holds these ranges. Makes the pending chunks that no other worker holds
+    /// available again.
     fn release(&mut self, job: JobId, ranges: &[ChunkRange]) {
         let Some(view) = self.log.jobs.get_mut(&job) else {
             return;

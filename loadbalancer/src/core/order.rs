@@ -1,11 +1,12 @@
 //! The order in which waiting jobs are served, and the limits of accounts.
 //!
-//! Between accounts, the smallest dominant share of held resources goes first, divided by the account's weight; ties go
-//! to the account that was served longest ago. Within an account the highest priority goes first, then jobs that hold
-//! nothing, then the oldest. Reserved containers and urgent jobs go before all others.
+//! Between accounts, the smallest dominant share of held resources goes first, divided by the
+//! account's weight; ties go to the account that was served longest ago. Within an account the
+//! highest priority goes first, then jobs that hold nothing, then the oldest. Reserved containers
+//! and urgent jobs go before all others.
 //!
-//! The jobs of one account and shape form a queue. A queue that the account's limits stop is *closed*: it is left out
-//! of the indexes, so that no search has to step over it.
+//! The jobs of one account and shape form a queue. A queue that the account's limits stop is
+//! *closed*: it is left out of the indexes, so that no search has to step over it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -469,7 +470,8 @@ impl Order {
             .unwrap_or(u64::MAX)
     }
 
-    /// Panics unless the indexes contain exactly `jobs`, and the accounts hold so many thousandths of a CPU.
+    /// Panics unless the indexes contain exactly `jobs`, and the accounts hold so many thousandths
+    /// of a CPU.
     pub fn check_invariants<'a>(
         &self,
         jobs: impl Iterator<Item = &'a WaitingJob>,

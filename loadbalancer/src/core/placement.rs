@@ -1,7 +1,9 @@
-//! Placement by data: which worker lacks the fewest bytes for a job, and which chunks a worker gets.
+//! Placement by data: which worker lacks the fewest bytes for a job, and which chunks a worker
+//! gets.
 //!
-//! A worker's *own* chunks are those whose per-chunk input it was given last. It gets them first. Then it gets chunks
-//! that no worker had, and only then those of other workers. Nothing here makes a worker wait.
+//! A worker's *own* chunks are those whose per-chunk input it was given last. It gets them first.
+//! Then it gets chunks that no worker had, and only then those of other workers. Nothing here makes
+//! a worker wait.
 
 use wire::{ChunkRange, JobId, NodeId};
 
@@ -50,7 +52,8 @@ impl LoadBalancer {
         }
     }
 
-    /// The bytes that a worker would have to fetch for the job's next chunk, as far as the table shows.
+    /// The bytes that a worker would have to fetch for the job's next chunk, as far as the table
+    /// shows.
     pub(super) fn missing_bytes(&self, view: &JobView, node: NodeId) -> u64 {
         let has_whole = |key| {
             self.data
@@ -74,8 +77,8 @@ impl LoadBalancer {
             .fold(0, |sum, input| sum.saturating_add(input.bytes))
     }
 
-    /// Some of the workers that have data of the job. Those with shared data are taken from `from` on, so that
-    /// searches for different workers see different ones.
+    /// Some of the workers that have data of the job. Those with shared data are taken from `from`
+    /// on, so that searches for different workers see different ones.
     pub(super) fn workers_with_data(&self, view: &JobView, from: NodeId) -> Vec<NodeId> {
         let shared = view
             .data
@@ -101,11 +104,13 @@ impl LoadBalancer {
         nodes
     }
 
-    /// Chooses the chunks of a job for a worker. `None` = data does not decide, and chunks go in order.
+    /// Chooses the chunks of a job for a worker. `None` = data does not decide, and chunks go in
+    /// order.
     pub(super) fn choose_chunks(&mut self, job: JobId, node: NodeId) -> Option<ChosenChunks> {
         let view = &self.log.jobs[&job];
         let holders = self.range_holders(view)?;
-        // A retry must not wait for the worker on which it has failed, nor for the end of the array.
+        // A retry must not wait for the worker on which it has failed, nor for the end of the
+        // array.
         let lowest = view
             .unheld
             .ranges()
@@ -139,8 +144,9 @@ impl LoadBalancer {
 
     /// Chooses the stage of a pipeline that a worker runs when it is the turn of `job`.
     ///
-    /// A worker goes on with the results that it has made. If it has none, it makes some rather than fetch those of
-    /// another worker. So all workers share all stages, and none is left with the results of the others at the end.
+    /// A worker goes on with the results that it has made. If it has none, it makes some rather
+    /// than fetch those of another worker. So all workers share all stages, and none is left with
+    /// the results of the others at the end.
     pub(super) fn stage_for(&mut self, mut job: JobId, node: NodeId) -> JobId {
         self.list_as_child(job);
         while let Some(child) = self.child_with_own_chunks(job, node) {
@@ -156,7 +162,8 @@ impl LoadBalancer {
         job
     }
 
-    /// The live job whose results this one reads chunk by chunk. It is older, so no job is its own ancestor.
+    /// The live job whose results this one reads chunk by chunk. It is older, so no job is its own
+    /// ancestor.
     fn parent_of(&self, job: JobId) -> Option<JobId> {
         let child = &self.log.jobs[&job];
         child.data.parent().filter(|parent| {
@@ -212,8 +219,8 @@ impl LoadBalancer {
         self.data.holders(&view.data.per_chunk?.key)
     }
 
-    /// Finds unheld chunks whose data the worker has. The search starts at the worker's cursor and wraps around,
-    /// because chunks may be released in any order.
+    /// Finds unheld chunks whose data the worker has. The search starts at the worker's cursor and
+    /// wraps around, because chunks may be released in any order.
     fn search_own(&self, view: &JobView, holders: &DataHolders, node: NodeId) -> OwnSearch {
         let Some(own) = holders.ranges_of(node) else {
             return OwnSearch {
@@ -264,8 +271,9 @@ impl ChosenChunks {
 
 /// Chooses chunks for a worker that has none of its own. `lowest` is the first unheld range.
 ///
-/// Every worker runs its own chunks in order, so the lowest unheld chunk belongs to the worker that is furthest behind,
-/// or to one that has left. That worker is the least likely to run out of chunks and to take those of others in turn.
+/// Every worker runs its own chunks in order, so the lowest unheld chunk belongs to the worker that
+/// is furthest behind, or to one that has left. That worker is the least likely to run out of
+/// chunks and to take those of others in turn.
 fn chunks_of_others(view: &JobView, holders: &DataHolders, lowest: ChunkRange) -> ChosenChunks {
     let place = view.data.place_of(lowest);
     let (holder, end) = holders.by_range.run_at(place.first);

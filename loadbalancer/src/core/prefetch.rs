@@ -1,8 +1,9 @@
 //! Prefetching, and taking chunks back.
 //!
-//! A round trip to the load balancer takes longer than a short chunk. So a worker may queue 100 ms of work behind the
-//! chunks of a job that hold resources there. Those resources would never become free, so this stops as soon as a job
-//! that is served earlier could use the worker. Chunks that are still queued after a second are taken back.
+//! A round trip to the load balancer takes longer than a short chunk. So a worker may queue 100 ms
+//! of work behind the chunks of a job that hold resources there. Those resources would never become
+//! free, so this stops as soon as a job that is served earlier could use the worker. Chunks that
+//! are still queued after a second are taken back.
 
 use wire::credit::{JobCredit, WorkerRoom};
 use wire::{ChunkRange, Duration, Instant, JobId, NodeId};
@@ -15,9 +16,11 @@ use super::worker_view::WorkerView;
 const QUEUED_TIME_MAX: Duration = Duration::from_secs(1);
 /// A queue is filled up when this part of it is missing, so that ranges stay long.
 const REFILL_DIVISOR: u64 = 4;
-/// Maximum number of ranges of a job that are prefetched at once. There are several if data decides the ranges.
+/// Maximum number of ranges of a job that are prefetched at once. There are several if data decides
+/// the ranges.
 const REFILL_RANGES_MAX: usize = 16;
-/// With fewer chunks waiting, those whose data is elsewhere are not prefetched: their holder may soon get to them.
+/// With fewer chunks waiting, those whose data is elsewhere are not prefetched: their holder may
+/// soon get to them.
 const FOREIGN_BACKLOG_MIN: u64 = 256;
 
 impl LoadBalancer {
@@ -140,7 +143,8 @@ impl LoadBalancer {
         at.map(|at| at.max(worker.retract_not_before))
     }
 
-    /// Retracts the unstarted chunks of one job, if they have been queued for too long or should not start there.
+    /// Retracts the unstarted chunks of one job, if they have been queued for too long or should
+    /// not start there.
     pub(super) fn take_back(&mut self, node: NodeId) {
         let worker = &self.workers[&node];
         if self.take_back_at(worker).is_none_or(|at| self.now < at) {

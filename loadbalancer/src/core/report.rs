@@ -1,8 +1,9 @@
 //! Handles messages from workers: heartbeats, inventories, and answers to retracts and kills.
 //!
-//! Reports can arrive late or out of order. Their age is determined from the worker's boot, the epoch, the last command
-//! that the worker had processed, and the log index up to which it had discarded confirmed results. Outdated reports
-//! are ignored. A report that is ahead of our view of the log is deferred until the view has caught up.
+//! Reports can arrive late or out of order. Their age is determined from the worker's boot, the
+//! epoch, the last command that the worker had processed, and the log index up to which it had
+//! discarded confirmed results. Outdated reports are ignored. A report that is ahead of our view of
+//! the log is deferred until the view has caught up.
 
 use std::collections::BTreeMap;
 
@@ -51,8 +52,9 @@ impl LoadBalancer {
             return;
         };
         if job.is_nil() {
-            // The worker may run chunks that it does not hold in our view, for example because it was considered lost
-            // and they have ended or run elsewhere. Its inventory then shows which ones to kill.
+            // The worker may run chunks that it does not hold in our view, for example because it
+            // was considered lost and they have ended or run elsewhere. Its inventory then shows
+            // which ones to kill.
             let items = records_of::<ChunkItem>(body, status.num_items).unwrap_or_default();
             let held = &self.workers[&node].held;
             let is_held = |item: &ChunkItem| held.pieces(item.job(), item.range()).next().is_some();
@@ -76,7 +78,8 @@ impl LoadBalancer {
         self.request_inventory_if_unknown(node);
     }
 
-    /// Splits the body of a message into its credit, if it has one, and the rest. Refuses a malformed credit.
+    /// Splits the body of a message into its credit, if it has one, and the rest. Refuses a
+    /// malformed credit.
     fn read_credit<'a>(
         &mut self,
         from: PeerId,
@@ -174,7 +177,8 @@ impl LoadBalancer {
         }
     }
 
-    /// The worker has accepted chunks from another load balancer or in another epoch: they count as held.
+    /// The worker has accepted chunks from another load balancer or in another epoch: they count as
+    /// held.
     fn on_accepted_in_other_epoch(
         &mut self,
         node: NodeId,
@@ -287,8 +291,8 @@ impl LoadBalancer {
             .deferred_inventory
             .take_if(|older| age_of(&older.fixed) <= age_of(inventory));
 
-        // The worker has discarded results that we have not read in the log yet. Defer the inventory, or we would run
-        // their chunks again.
+        // The worker has discarded results that we have not read in the log yet. Defer the
+        // inventory, or we would run their chunks again.
         if self.log.index < inventory.confirmed_index {
             let deferred = || DeferredList {
                 fixed: *inventory,
@@ -358,7 +362,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Sends the worker all time limits that changed after submission, in case an earlier primary did not.
+    /// Sends the worker all time limits that changed after submission, in case an earlier primary
+    /// did not.
     fn send_changed_time_limits(&mut self, node: NodeId) {
         let has_changed = |job: &JobId| {
             let view = self.log.jobs.get(job);
@@ -370,8 +375,9 @@ impl LoadBalancer {
         }
     }
 
-    /// Updates our view of the worker's held chunks from its inventory, which reflects the commands up to `seen`.
-    /// Returns the ranges that are queued or running on the worker although they have ended.
+    /// Updates our view of the worker's held chunks from its inventory, which reflects the commands
+    /// up to `seen`. Returns the ranges that are queued or running on the worker although they have
+    /// ended.
     fn reconcile(
         &mut self,
         node: NodeId,
@@ -435,8 +441,8 @@ impl LoadBalancer {
         for item in items {
             let job = item.job();
             let range = item.range();
-            // A job that is not in our view has ended: the view includes all jobs of earlier epochs. Jobs that the
-            // worker does not serve are treated the same way.
+            // A job that is not in our view has ended: the view includes all jobs of earlier
+            // epochs. Jobs that the worker does not serve are treated the same way.
             let view = self.log.jobs.get(&job).filter(|view| sender.serves(view));
             let pending: Vec<ChunkRange> = view
                 .map(|view| view.pending.ranges_in(range).collect())
@@ -556,8 +562,8 @@ impl LoadBalancer {
         }
         let worker = self.worker(node);
         let acked = worker.acked;
-        // A command that is still in flight could assign the range again. In that case, keep the kill so that it is
-        // repeated.
+        // A command that is still in flight could assign the range again. In that case, keep the
+        // kill so that it is repeated.
         if worker.boot == killed.boot
             && worker
                 .kills
@@ -580,7 +586,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Resends an assignment with the job's body, after the worker has reported that it lacks the body.
+    /// Resends an assignment with the job's body, after the worker has reported that it lacks the
+    /// body.
     fn resend_with_body(&mut self, node: NodeId, job: JobId, sequence: u64) {
         let Some(worker) = self.workers.get_mut(&node) else {
             return;
@@ -589,7 +596,8 @@ impl LoadBalancer {
             worker.unanswered.get(&sequence),
             Some(NumberedCommand::Assign(sent)) if sent.job == job
         );
-        // Resend once per sequence number. If that message is lost too, the ordinary resend repeats it.
+        // Resend once per sequence number. If that message is lost too, the ordinary resend repeats
+        // it.
         if is_assignment && worker.bodies.get(&job) != Some(&sequence) {
             worker.bodies.insert(job, sequence);
             self.resend(node);
@@ -683,7 +691,8 @@ fn unlisted(
     known.flat_map(|(range, _)| listed.gaps(range)).collect()
 }
 
-/// The parts of `range` that we have not assigned. Our own assignments are more reliable than a worker's list.
+/// The parts of `range` that we have not assigned. Our own assignments are more reliable than a
+/// worker's list.
 fn unassigned(held: &HeldChunks, job: JobId, range: ChunkRange) -> Vec<ChunkRange> {
     let is_assigned = |held: &HeldState| match held.claim {
         Claim::Reported => false,

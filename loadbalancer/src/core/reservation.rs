@@ -1,10 +1,12 @@
 //! Reservations and backfill: a wide chunk must not wait for ever behind narrow ones.
 //!
-//! Before a job overtakes another that fits nowhere, the worker on which that one fits soonest is kept for it. Chunks go
-//! there only if they end before then, or leave enough room. Only the first waiting job of an account reserves, and a
-//! reservation counts towards the account's share, so accounts take turns.
+//! Before a job overtakes another that fits nowhere, the worker on which that one fits soonest is
+//! kept for it. Chunks go there only if they end before then, or leave enough room. Only the first
+//! waiting job of an account reserves, and a reservation counts towards the account's share, so
+//! accounts take turns.
 //!
-//! Nothing is sent for a reservation. Each dispatch starts without any, so they pass to a better chunk at once.
+//! Nothing is sent for a reservation. Each dispatch starts without any, so they pass to a better
+//! chunk at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,9 +21,11 @@ use super::worker_view::WorkerView;
 
 /// Maximum number of kept workers, and of the jobs per dispatch for which none can be kept.
 const RESERVATIONS_MAX: usize = 32;
-/// Number of workers that a search for the soonest one looks at. It is divided among the kinds that fit.
+/// Number of workers that a search for the soonest one looks at. It is divided among the kinds that
+/// fit.
 const LOOKS_MAX: usize = 128;
-/// Time after which that search is repeated. In between, only workers that have changed are compared.
+/// Time after which that search is repeated. In between, only workers that have changed are
+/// compared.
 pub(super) const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of changed workers that are compared.
 const CHANGED_MAX: usize = 4;
@@ -104,7 +108,8 @@ fn in_whole_gpus(need: &ChunkNeed) -> Resources {
 }
 
 impl LoadBalancer {
-    /// Ends all reservations. Their workers become fresh, because their room may go to other chunks now.
+    /// Ends all reservations. Their workers become fresh, because their room may go to other chunks
+    /// now.
     pub(super) fn release_reservations(&mut self) {
         let changed = self
             .indexes
@@ -281,7 +286,8 @@ impl LoadBalancer {
             .collect()
     }
 
-    /// When this worker has room for a chunk of the job, if it gets no others. `None` = it cannot be kept for the job.
+    /// When this worker has room for a chunk of the job, if it gets no others. `None` = it cannot
+    /// be kept for the job.
     pub(super) fn opening(&self, worker: &WorkerView, view: &JobView) -> Option<Opening> {
         self.count_step();
         if worker.listed.is_none()

@@ -106,8 +106,8 @@ impl Rooms {
 }
 
 impl KindView {
-    /// The workers that have at least these CPUs, memory and GPUs free, the best fit first. It skips all workers with
-    /// the same lack in one step.
+    /// The workers that have at least these CPUs, memory and GPUs free, the best fit first. It
+    /// skips all workers with the same lack in one step.
     pub fn with_room(&self, need: &Resources) -> impl Iterator<Item = NodeId> + use<'_> {
         let least = RoomKey::new(need, NodeId::NIL);
         let mut rest = self.by_room.range(least..);

@@ -1,4 +1,5 @@
-//! The two searches of a dispatch: the first job in order for a worker, and the best worker for a job.
+//! The two searches of a dispatch: the first job in order for a worker, and the best worker for a
+//! job.
 
 use std::ops::Bound;
 use std::rc::Rc;
@@ -15,7 +16,8 @@ use super::reservation::Opening;
 use super::rooms::{KindView, RoomKey};
 use super::worker_view::WorkerView;
 
-/// If only some time limits fit, the number of jobs that are tried at the head of a queue, and among the shortest ones.
+/// If only some time limits fit, the number of jobs that are tried at the head of a queue, and
+/// among the shortest ones.
 const QUEUE_LOOKS_MAX: usize = 16;
 const SHORT_LOOKS_MAX: usize = 64;
 /// Number of workers of a kind that are tried for a job that already has a worker.
@@ -60,7 +62,8 @@ struct Preference {
     room: RoomKey,
 }
 
-/// The best of these workers: the best fit among those with the fewest drawbacks that lack about the fewest bytes.
+/// The best of these workers: the best fit among those with the fewest drawbacks that lack about
+/// the fewest bytes.
 fn best_of(found: &[Preference]) -> Option<&Preference> {
     let (drawbacks, least) = found
         .iter()
@@ -154,7 +157,8 @@ impl LoadBalancer {
             .min(self.count_admitted(worker, view))
     }
 
-    /// Number of further chunks that fit into the CPUs for which the job's project has admitted this worker.
+    /// Number of further chunks that fit into the CPUs for which the job's project has admitted
+    /// this worker.
     pub(super) fn count_admitted(&self, worker: &WorkerView, view: &JobView) -> u64 {
         let Some(admitted) = view.shape.admitted.get(&worker.node) else {
             return u64::MAX;
@@ -274,7 +278,8 @@ impl LoadBalancer {
         fits.then(|| self.indexes.order.place(account, rank))
     }
 
-    /// Tries the jobs of one shape. Each try yields an item, so that the caller can stop at any time.
+    /// Tries the jobs of one shape. Each try yields an item, so that the caller can stop at any
+    /// time.
     fn tries_of_shape<'a>(
         &'a self,
         vacancy: &'a Vacancy<'_>,
@@ -330,8 +335,8 @@ impl LoadBalancer {
 
     /// The first job in order that fits, except those of the account `skipped`.
     ///
-    /// A search in order is quick if many jobs fit, and one over the shapes that fit is quick if few do. The two take
-    /// turns, and the first to end has the answer.
+    /// A search in order is quick if many jobs fit, and one over the shapes that fit is quick if
+    /// few do. The two take turns, and the first to end has the answer.
     pub(super) fn first_job(
         &self,
         vacancy: &Vacancy<'_>,
@@ -370,7 +375,8 @@ impl LoadBalancer {
         best
     }
 
-    /// The workers of each kind that have room for this shape, the best fit first. A placed job has its nodes instead.
+    /// The workers of each kind that have room for this shape, the best fit first. A placed job has
+    /// its nodes instead.
     fn with_room<'a>(
         &'a self,
         shape: &'a JobShape,

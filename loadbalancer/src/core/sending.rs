@@ -1,9 +1,10 @@
 //! Sends commands to workers: assignments, retracts and kills.
 //!
-//! Assignments and retracts have sequence numbers without gaps, and a number always stands for the same command. If the
-//! range of an assignment has ended or was released before the worker answered, the number is sent again with an empty
-//! range. If only a part of the range is affected, the worker is also asked for an inventory, because it may or may not
-//! have processed the original assignment.
+//! Assignments and retracts have sequence numbers without gaps, and a number always stands for the
+//! same command. If the range of an assignment has ended or was released before the worker
+//! answered, the number is sent again with an empty range. If only a part of the range is affected,
+//! the worker is also asked for an inventory, because it may or may not have processed the original
+//! assignment.
 
 use content::SealedRange;
 use wire::{ChunkRange, Duration, FixedPart, Hash, JobId, Kill, NodeId, Retract, WorkerRequest};
@@ -20,8 +21,8 @@ use super::{Action, LoadBalancer, REPEAT_INTERVAL};
 const RESEND_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl LoadBalancer {
-    /// Assigns at most `count_max` unheld chunks to a worker that has room for them, and returns their number. See
-    /// `SentRange::behind`.
+    /// Assigns at most `count_max` unheld chunks to a worker that has room for them, and returns
+    /// their number. See `SentRange::behind`.
     pub(super) fn assign(
         &mut self,
         node: NodeId,
@@ -130,7 +131,8 @@ impl LoadBalancer {
         self.touch_worker(node);
     }
 
-    /// Sends all unanswered commands again, and the retract if only its `retract_answer` is missing.
+    /// Sends all unanswered commands again, and the retract if only its `retract_answer` is
+    /// missing.
     pub(super) fn resend(&mut self, node: NodeId) {
         let us = self.config.node;
         let sealer = self.sealer(node);
@@ -216,7 +218,8 @@ impl LoadBalancer {
             .workers
             .get_mut(&node)
             .expect("the worker is registered");
-        // If the worker has sent no inventory in this epoch yet, the limit is sent when the first one arrives.
+        // If the worker has sent no inventory in this epoch yet, the limit is sent when the first
+        // one arrives.
         let Some(epoch) = epoch.filter(|epoch| worker.inventory_epoch == *epoch) else {
             return;
         };
@@ -296,8 +299,9 @@ struct Sealer {
     key: Hash,
 }
 
-/// Encodes a `worker_request`. It includes the job's body if `worker.bodies` names this sequence number for it. If
-/// `view` is `None`, the request has no chunks and only fills the gap in the sequence numbers.
+/// Encodes a `worker_request`. It includes the job's body if `worker.bodies` names this sequence
+/// number for it. If `view` is `None`, the request has no chunks and only fills the gap in the
+/// sequence numbers.
 fn request_frame(
     sealer: Sealer,
     worker: &WorkerView,
@@ -377,8 +381,8 @@ fn padded_name(name: Option<&str>) -> [u8; 32] {
     padded
 }
 
-/// Encodes a `worker_request` that has no chunks and sets the time limit of a job. If `view` is `None`, the request
-/// changes nothing.
+/// Encodes a `worker_request` that has no chunks and sets the time limit of a job. If `view` is
+/// `None`, the request changes nothing.
 fn limit_frame(
     us: NodeId,
     worker: &WorkerView,

@@ -1,4 +1,5 @@
-//! Replaces the view of the log with a snapshot, and releases or kills the chunks that have ended meanwhile.
+//! Replaces the view of the log with a snapshot, and releases or kills the chunks that have ended
+//! meanwhile.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +55,8 @@ impl LoadBalancer {
             self.on_epoch_granted(grant);
         }
 
-        // The skipped entries may have released chunks that still count as held. Only inventories can show that.
+        // The skipped entries may have released chunks that still count as held. Only inventories
+        // can show that.
         for worker in self.workers.values_mut() {
             worker.inventory_wanted = Some(worker.next - 1);
             worker.next_inventory_request_at = self.now;
@@ -89,8 +91,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Adds the jobs of a snapshot to the view. A job that is too large for one event is sent as its submission,
-    /// followed by the changes since then.
+    /// Adds the jobs of a snapshot to the view. A job that is too large for one event is sent as
+    /// its submission, followed by the changes since then.
     fn apply_snapshot_jobs(
         &mut self,
         events: &[LogEvent<'_>],
@@ -130,7 +132,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Applies an event of a snapshot that changes the quotas, or a job that the snapshot has added before.
+    /// Applies an event of a snapshot that changes the quotas, or a job that the snapshot has added
+    /// before.
     fn apply_snapshot_change(&mut self, event: &LogEvent<'_>) {
         match event {
             LogEvent::ChunksWaiting {
@@ -196,8 +199,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Updates a job after a snapshot: ended chunks no longer count as held and are killed, and chunks that workers
-    /// still hold are removed from `unheld`.
+    /// Updates a job after a snapshot: ended chunks no longer count as held and are killed, and
+    /// chunks that workers still hold are removed from `unheld`.
     fn reconcile_with_snapshot(&mut self, job: JobId) {
         let view = self
             .log

@@ -1,11 +1,13 @@
 //! Keeps a broken worker from failing a whole job.
 //!
-//! After three failures and no success of a job on a worker, that pair is *in trouble*: it gets one chunk at a time, with
-//! a growing pause, until one succeeds. If the job has succeeded nowhere and runs only on workers in trouble, and these
-//! are three or all that have tried, the job itself is at fault and fails at full speed. A worker on which several jobs
-//! fail that succeed elsewhere is *suspect*.
+//! After three failures and no success of a job on a worker, that pair is *in trouble*: it gets one
+//! chunk at a time, with a growing pause, until one succeeds. If the job has succeeded nowhere and
+//! runs only on workers in trouble, and these are three or all that have tried, the job itself is
+//! at fault and fails at full speed. A worker on which several jobs fail that succeed elsewhere is
+//! *suspect*.
 //!
-//! Workers count the failures, and report them with the credit that they free. The log would show them too late.
+//! Workers count the failures, and report them with the credit that they free. The log would show
+//! them too late.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +20,8 @@ const FAILURES_MAX: u32 = 3;
 const TROUBLED_MAX: usize = 3;
 /// The first pause. It doubles with each failure, up to `Timings::pause_max`.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
-/// A worker is suspect with two jobs that were in trouble there, or with three that have failed since its last success.
+/// A worker is suspect with two jobs that were in trouble there, or with three that have failed
+/// since its last success.
 const BLAME_OF_TROUBLE: u32 = 3;
 const BLAME_OF_FAILURE: u32 = 2;
 const BLAME_MAX: u32 = 6;
@@ -55,7 +58,8 @@ impl Trial {
 }
 
 impl Trials {
-    /// Records the job's load on a worker; `None` = it has none any more. `holding` counts its chunks on all workers.
+    /// Records the job's load on a worker; `None` = it has none any more. `holding` counts its
+    /// chunks on all workers.
     pub fn on_load(
         &mut self,
         node: NodeId,

@@ -1,7 +1,7 @@
 //! Watches the log: requests the events after the view's index, and applies them to the view.
 //!
-//! Masters send events only as answers. If an answer is lost, the watch is sent again with the same index, so no event
-//! can be missed.
+//! Masters send events only as answers. If an answer is lost, the watch is sent again with the same
+//! index, so no event can be missed.
 
 use wire::event::LogEvent;
 use wire::{DecodeError, Duration, Message, PeerId, Reader, Watch, WatchBatch};
@@ -76,11 +76,13 @@ impl LoadBalancer {
         }
         let frames = std::mem::take(&mut self.watch.parts);
         let is_snapshot = batch.is_snapshot;
-        // Apply only a snapshot, or a batch that starts exactly at the view's index. Any other would leave a gap.
+        // Apply only a snapshot, or a batch that starts exactly at the view's index. Any other
+        // would leave a gap.
         if is_snapshot || (batch.after == self.log.index && !self.watch.wants_snapshot) {
             match decode_events(&frames) {
                 Ok(events) => self.apply_batch(events, batch.index, is_snapshot),
-                // Requested again after the timeout: an immediate request would return the same bytes.
+                // Requested again after the timeout: an immediate request would return the same
+                // bytes.
                 Err(error) => return self.note_malformed(&error),
             }
         }

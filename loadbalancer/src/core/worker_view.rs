@@ -1,8 +1,9 @@
-//! This load balancer's view of one worker: the chunks it holds, unanswered commands, and its credit.
+//! This load balancer's view of one worker: the chunks it holds, unanswered commands, and its
+//! credit.
 //!
-//! A view may be stale. A range counts as held from the moment it is sent until the log shows that its chunks ended or
-//! that the worker lost them, or until a newer inventory does not list it. A report of credit does not release
-//! any range.
+//! A view may be stale. A range counts as held from the moment it is sent until the log shows that
+//! its chunks ended or that the worker lost them, or until a newer inventory does not list it. A
+//! report of credit does not release any range.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -24,8 +25,8 @@ use super::rooms::ListedRoom;
 /// A worker with this many unanswered commands gets no new ones.
 pub const UNANSWERED_MAX: usize = 64;
 const _: () = assert!(UNANSWERED_MAX <= wire::credit::UNREADABLE_MAX);
-/// Maximum number of unanswered kills per worker. Further ones are dropped; the next inventory shows which chunks still
-/// have to be killed.
+/// Maximum number of unanswered kills per worker. Further ones are dropped; the next inventory
+/// shows which chunks still have to be killed.
 pub const KILLS_MAX: usize = 4096;
 
 /// Why a range counts as held.
@@ -155,7 +156,8 @@ impl HeldChunks {
         }
     }
 
-    /// Turns all assigned ranges into reported ones: sequence numbers have no meaning after their epoch.
+    /// Turns all assigned ranges into reported ones: sequence numbers have no meaning after their
+    /// epoch.
     pub fn forget_sequences(&mut self) {
         for map in self.jobs.values_mut() {
             for (range, state) in map.iter().collect::<Vec<_>>() {
@@ -228,8 +230,8 @@ pub struct UnansweredKill {
     pub range: ChunkRange,
     /// The log index by which the chunks had ended.
     pub index: u64,
-    /// Commands up to this sequence number may still assign the range, so an answer counts only after they are
-    /// processed.
+    /// Commands up to this sequence number may still assign the range, so an answer counts only
+    /// after they are processed.
     pub after: u64,
     pub resend_at: Instant,
 }
@@ -283,9 +285,11 @@ pub struct WorkerView {
     pub retract_not_before: Instant,
     /// Unanswered kills, by request number.
     pub kills: BTreeMap<u64, UnansweredKill>,
-    /// Jobs whose body was sent to this boot, each with the sequence number of the request that carries the body.
+    /// Jobs whose body was sent to this boot, each with the sequence number of the request that
+    /// carries the body.
     pub bodies: BTreeMap<JobId, u64>,
-    /// If set, a new inventory is needed, which must reflect all commands up to this sequence number.
+    /// If set, a new inventory is needed, which must reflect all commands up to this sequence
+    /// number.
     pub inventory_wanted: Option<u64>,
     pub next_inventory_request_at: Instant,
     /// An inventory that is ahead of our view of the log.
@@ -341,8 +345,8 @@ impl WorkerView {
         std::iter::once(&self.held).chain(self.former.values())
     }
 
-    /// True if the worker may run the job: it serves the job's owner, or the job was placed on it. The account that it
-    /// serves is taken only from its registration.
+    /// True if the worker may run the job: it serves the job's owner, or the job was placed on it.
+    /// The account that it serves is taken only from its registration.
     pub fn serves(&self, job: &JobView) -> bool {
         let is_allowed = match &job.shape.placement {
             Some(nodes) => nodes.contains(&self.node),
@@ -380,8 +384,8 @@ impl WorkerView {
         };
 
         for job in &credit.jobs {
-            // A worker cannot charge an account for a job that it does not serve. A job that has ended stays charged
-            // until its programs have ended too.
+            // A worker cannot charge an account for a job that it does not serve. A job that has
+            // ended stays charged until its programs have ended too.
             let account = match (self.load.jobs.get(&job.job), log.jobs.get(&job.job)) {
                 (Some(known), _) => known.account,
                 (None, Some(view)) if self.serves(view) => view.owner.account,
@@ -428,8 +432,8 @@ impl WorkerView {
         sequence
     }
 
-    /// The worker has processed all commands up to `seen`, and then had this credit. Ignores outdated reports, and
-    /// numbers that were never used. Returns false if nothing has changed.
+    /// The worker has processed all commands up to `seen`, and then had this credit. Ignores
+    /// outdated reports, and numbers that were never used. Returns false if nothing has changed.
     pub fn acknowledge(&mut self, seen: u64, report: NumberedCredit) -> bool {
         let is_outdated = seen < self.acked || report.number < self.credit_number;
         let is_new = report.number > self.credit_number || self.credit.is_none();
@@ -450,7 +454,8 @@ impl WorkerView {
         true
     }
 
-    /// Clears everything that belongs to one epoch: sequence numbers, credit, retracts and inventories.
+    /// Clears everything that belongs to one epoch: sequence numbers, credit, retracts and
+    /// inventories.
     pub fn reset_epoch(&mut self, resend_wait: Duration) {
         let acked = self.acked;
         self.bodies.retain(|_, sequence| *sequence <= acked);

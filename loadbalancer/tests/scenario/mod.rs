@@ -1,4 +1,5 @@
-//! Scenarios for one load balancer: the test plays the masters' log and the workers, and compares the actions as text.
+//! Scenarios for one load balancer: the test plays the masters' log and the workers, and compares
+//! the actions as text.
 
 use std::cell::Cell;
 
@@ -427,7 +428,8 @@ impl Scenario {
                 return lines;
             }
 
-            // A timer set to the current time is due at once, so advance the clock or the loop would never end.
+            // A timer set to the current time is due at once, so advance the clock or the loop
+            // would never end.
             if self
                 .core
                 .next_deadline()
@@ -601,8 +603,8 @@ impl Scenario {
         [logged, self.heartbeat(worker)].concat()
     }
 
-    /// Reports that the worker has accepted `range`, has processed the commands up to `seen`, and has `credit`
-    /// free CPUs.
+    /// Reports that the worker has accepted `range`, has processed the commands up to `seen`, and
+    /// has `credit` free CPUs.
     pub fn accept(
         &mut self,
         worker: &mut Worker,
@@ -642,7 +644,8 @@ fn chunks(job: JobId, first: u32, count: u32) -> String {
     format!("j{} {first}+{count}", job.0[0] - 0x80)
 }
 
-/// A message as text, with the fields that the tests check. `#` marks the sequence number of a command.
+/// A message as text, with the fields that the tests check. `#` marks the sequence number of a
+/// command.
 fn message_text(message: Message<'_>) -> String {
     match message {
         Message::WorkerRequest(m, body) => request_text(&m, body),

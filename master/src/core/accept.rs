@@ -1,9 +1,9 @@
 //! Checks requests before the leader adds them to the log.
 //!
-//! Entries cannot be removed from the log, so invalid requests are refused here. A request is invalid if it breaks a
-//! rule, names an unknown file, has an invalid receipt, needs resources that no worker has, or reports a live worker as
-//! lost. Conditions that depend on other requests are checked again when the entry is applied; checking them here only
-//! avoids useless entries.
+//! Entries cannot be removed from the log, so invalid requests are refused here. A request is
+//! invalid if it breaks a rule, names an unknown file, has an invalid receipt, needs resources that
+//! no worker has, or reports a live worker as lost. Conditions that depend on other requests are
+//! checked again when the entry is applied; checking them here only avoids useless entries.
 
 mod jobs;
 mod nodes;
@@ -25,8 +25,9 @@ use super::event::{ErrorReply, LogLevel, Received, Turn};
 use super::state::{Caller, RequestOutcome, access};
 use super::{Core, task};
 
-/// The result of checking a request. `Ok(None)` means that the request needs a log entry. `Ok(Some(outcome))` answers
-/// it without an entry, for example because it was applied before or has no effect.
+/// The result of checking a request. `Ok(None)` means that the request needs a log entry.
+/// `Ok(Some(outcome))` answers it without an entry, for example because it was applied before or
+/// has no effect.
 type Check = Result<Option<RequestOutcome>, ErrorReply>;
 
 const PROPOSE: Check = Ok(None);
@@ -37,8 +38,8 @@ fn refuse(code: ErrorCode, detail: impl Into<String>) -> Check {
 }
 
 impl Core {
-    /// Handles a message that may need a log entry. `is_current` is true if this master has confirmed, after the
-    /// message arrived, that it still leads.
+    /// Handles a message that may need a log entry. `is_current` is true if this master has
+    /// confirmed, after the message arrived, that it still leads.
     pub(super) fn on_request(
         &mut self,
         received: Received<'_>,
@@ -84,7 +85,8 @@ impl Core {
                 turn,
             ),
             Err(refused) => {
-                // The request is checked again once leadership is confirmed. Record the refusal only then.
+                // The request is checked again once leadership is confirmed. Record the refusal
+                // only then.
                 if let (RequestOutcome::Refused(why), Caller::Account(account), true) =
                     (&refused, sender.by, is_current)
                 {
@@ -96,8 +98,9 @@ impl Core {
         };
 
         match check {
-            // Another master may lead by now and have newer state, so confirm leadership before answering. Proposals
-            // need no such confirmation, because a replaced leader cannot commit them.
+            // Another master may lead by now and have newer state, so confirm leadership before
+            // answering. Proposals need no such confirmation, because a replaced leader cannot
+            // commit them.
             Ok(Some(_)) | Err(_) if !is_current => self.answer_when_confirmed(received, turn),
             Ok(Some(outcome)) => self.answer(&reply, &outcome, self.state.index, turn),
             Err(error) => {
@@ -290,8 +293,8 @@ impl Core {
         self.queue(reply, frame, turn);
     }
 
-    /// Adds the list of running chunks to a cancel request. Only the leader knows which chunks run, and all masters
-    /// must distinguish them from waiting ones.
+    /// Adds the list of running chunks to a cancel request. Only the leader knows which chunks run,
+    /// and all masters must distinguish them from waiting ones.
     fn stamp_cancel(&self, cancel: &Cancel) -> Option<Vec<u8>> {
         let job = &self.state.jobs[&cancel.job];
         let mut running = self.presence.running_of(job, cancel.range);
@@ -302,8 +305,9 @@ impl Core {
     /// Adds a request to the next entry, unless it is in progress already.
     fn queue(&mut self, reply: PendingReply, frame: Vec<u8>, turn: &mut Turn<'_>) {
         if self.backlog.contains(reply.key) {
-            // The earlier copy of the request may still be committed, so the repetition must not fail for good. On a
-            // full disk, reply `Busy` so that the client does not consider this master dead.
+            // The earlier copy of the request may still be committed, so the repetition must not
+            // fail for good. On a full disk, reply `Busy` so that the client does not consider this
+            // master dead.
             if self.is_disk_full && matches!(reply.key, RequestKey::Numbered { .. }) {
                 let detail = "the disk of the master is full: the request waits for free space";
                 self.refuse(&reply, ErrorReply::new(ErrorCode::Busy, detail), turn);
@@ -315,7 +319,8 @@ impl Core {
             reply.kind,
             Kind::SubmitJob | Kind::SubmitGraph | Kind::RecordFile
         );
-        // When disk space is low, requests that end or delete something are accepted, because they may free space.
+        // When disk space is low, requests that end or delete something are accepted, because they
+        // may free space.
         if self.is_disk_full || (self.is_disk_low && is_new) {
             // `NotReady` makes the client ask again, until it finds the next leader.
             let error = if self.raft.is_handing_over() {
@@ -360,7 +365,8 @@ impl Core {
         if is_new { PROPOSE } else { UNCHANGED }
     }
 
-    /// Checks that storage nodes have confirmed the file, and that at least one of them still exists.
+    /// Checks that storage nodes have confirmed the file, and that at least one of them still
+    /// exists.
     pub(super) fn check_receipts(&self, file: &StoredFile) -> Result<(), ErrorReply> {
         let is_valid = |receipt: &Receipt| {
             let key = &self.config.receipt_key;
@@ -385,8 +391,8 @@ impl Core {
         Err(ErrorReply::new(ErrorCode::ReceiptInvalid, detail))
     }
 
-    /// True if a load balancer assigned all chunks of these results to the worker. The proof is the seals: the MACs
-    /// that load balancers attach to assignments.
+    /// True if a load balancer assigned all chunks of these results to the worker. The proof is the
+    /// seals: the MACs that load balancers attach to assignments.
     fn is_sealed(&self, results: &ResultBatch) -> bool {
         let ResultBatch {
             job,
@@ -464,7 +470,8 @@ impl Core {
     /// Answers ledger commands that need no log entry.
     fn check_command(&mut self, command: &[u8]) -> Check {
         match &self.state.ledger {
-            // After the leadership is confirmed, the command is checked again and gets the same answer.
+            // After the leadership is confirmed, the command is checked again and gets the same
+            // answer.
             Some(ledger) if Mailbox::takes(command) => {
                 let reply = self.mailbox.post(ledger, command).encode();
                 Ok(Some(RequestOutcome::Replied {

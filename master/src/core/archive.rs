@@ -1,11 +1,13 @@
-//! Chooses the data to move from memory to files. There are four kinds: segments (the records of a range of a job's
-//! ended chunks), definitions of ended jobs, shards of the ledger's table of recorded work, and parts of its journal.
+//! Chooses the data to move from memory to files. There are four kinds: segments (the records of a
+//! range of a job's ended chunks), definitions of ended jobs, shards of the ledger's table of
+//! recorded work, and parts of its journal.
 //!
-//! One item is stored at a time. A segment is archived as soon as all its chunks have ended. Jobs that are smaller than
-//! a segment keep their records in memory, because many small files would cost more than they save. But if the records
-//! take more than half of the allowed memory, small jobs are archived too, and then parts of segments. If storage is
-//! unavailable, the upload is repeated later. Meanwhile, the only requests that have to wait are results, and only if
-//! there is no memory left for them.
+//! One item is stored at a time. A segment is archived as soon as all its chunks have ended. Jobs
+//! that are smaller than a segment keep their records in memory, because many small files would
+//! cost more than they save. But if the records take more than half of the allowed memory, small
+//! jobs are archived too, and then parts of segments. If storage is unavailable, the upload is
+//! repeated later. Meanwhile, the only requests that have to wait are results, and only if there is
+//! no memory left for them.
 //!
 //! None of this is replicated: a new leader examines all jobs again.
 
@@ -27,7 +29,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Delay until jobs are examined again, if memory is short but nothing can be archived.
 const SCAN_PAUSE: Duration = Duration::from_secs(1);
-/// How long a shard with too many rows stays in memory. Users who load archived rows need time to change them.
+/// How long a shard with too many rows stays in memory. Users who load archived rows need time to
+/// change them.
 const SHARD_DELAY: Duration = Duration::from_secs(60);
 
 /// The data that one archive file holds.
@@ -106,8 +109,8 @@ impl Archiver {
         }
     }
 
-    /// Queues the segments that overlap `within` and whose chunks have all ended. A job that is smaller than a segment
-    /// is added to `small` instead, once it has ended.
+    /// Queues the segments that overlap `within` and whose chunks have all ended. A job that is
+    /// smaller than a segment is added to `small` instead, once it has ended.
     fn examine(&mut self, job: &AcceptedJob, within: ChunkRange, segment_chunks: u32) {
         if job.settings.chunk_count < segment_chunks {
             if !job.is_live() && job.record_bytes() > 0 {
@@ -134,8 +137,8 @@ impl Archiver {
         self.wanted.insert(job);
     }
 
-    /// Chooses the next item and returns its bytes, unless an upload is in progress. `is_proposed` is true while the
-    /// log entry about the last upload is not applied.
+    /// Chooses the next item and returns its bytes, unless an upload is in progress. `is_proposed`
+    /// is true while the log entry about the last upload is not applied.
     pub(super) fn start_upload(
         &mut self,
         state: &State,
@@ -196,7 +199,8 @@ impl Archiver {
         now: Instant,
     ) -> Option<(JobId, ChunkRange)> {
         while let Some((id, range)) = self.ready.first().copied() {
-            // Parts of the segment may have been archived before, so the rest can consist of several ranges.
+            // Parts of the segment may have been archived before, so the rest can consist of
+            // several ranges.
             if let Some(gap) = state
                 .jobs
                 .get(&id)
@@ -246,7 +250,8 @@ impl Archiver {
             .map(|(shard, _)| *shard)
     }
 
-    /// Handles a successful upload, and returns the request for the log. `None` if the file is not the expected one.
+    /// Handles a successful upload, and returns the request for the log. `None` if the file is not
+    /// the expected one.
     pub(super) fn on_stored(&mut self, ticket: Ticket, file: &StoredFile) -> Option<Vec<u8>> {
         let upload = self
             .upload
@@ -279,8 +284,8 @@ impl Archiver {
         self.failures += 1;
     }
 
-    /// Called when the log entry that records the last upload has been applied. Returns the archived item, or `None` if
-    /// the entry had no effect.
+    /// Called when the log entry that records the last upload has been applied. Returns the
+    /// archived item, or `None` if the entry had no effect.
     pub(super) fn on_applied(&mut self, state: &State, now: Instant) -> Option<ArchiveItem> {
         let PendingUpload { item, .. } = self.upload.take()?;
         match item {
@@ -305,7 +310,8 @@ impl Archiver {
                     return None;
                 }
             }
-            // If the shard got another row meanwhile, it stays in memory, and `SHARD_DELAY` starts again.
+            // If the shard got another row meanwhile, it stays in memory, and `SHARD_DELAY` starts
+            // again.
             ArchiveItem::Shard(shard) => drop(self.long.remove(&shard)),
             ArchiveItem::Journal => {}
         }
@@ -313,8 +319,8 @@ impl Archiver {
     }
 }
 
-/// The ranges of the segments that have records in memory, from chunk `from` on. Segments without records are skipped,
-/// so that scanning a huge canceled job is cheap.
+/// The ranges of the segments that have records in memory, from chunk `from` on. Segments without
+/// records are skipped, so that scanning a huge canceled job is cheap.
 fn kept_blocks(
     job: &AcceptedJob,
     from: u32,
@@ -346,8 +352,8 @@ fn kept_gaps(job: &AcceptedJob, range: ChunkRange) -> impl Iterator<Item = Chunk
     })
 }
 
-/// The longest range of ended chunks within a segment of a live job. A single running chunk delays its whole segment,
-/// but its neighbours can be archived before it.
+/// The longest range of ended chunks within a segment of a live job. A single running chunk delays
+/// its whole segment, but its neighbours can be archived before it.
 fn longest_ended(state: &State, segment_chunks: u32) -> Option<(JobId, ChunkRange)> {
     let mut longest: Option<(JobId, ChunkRange)> = None;
     for job in state.jobs_live.iter().map(|id| &state.jobs[id]) {

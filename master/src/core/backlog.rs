@@ -1,8 +1,8 @@
 //! Requests that the leader has accepted but not yet applied, and the replies that they need.
 //!
-//! All requests of a turn share one log entry and one write to the disk, so serving many clients takes hardly longer
-//! than serving one. If a request is repeated while it is in progress, the repetition is dropped, and one reply answers
-//! both.
+//! All requests of a turn share one log entry and one write to the disk, so serving many clients
+//! takes hardly longer than serving one. If a request is repeated while it is in progress, the
+//! repetition is dropped, and one reply answers both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -166,10 +166,11 @@ impl Backlog {
         self.change = Some((reply, change, frame));
     }
 
-    /// Returns when to propose the next entry, or `None` if nothing is queued. A full entry is proposed at once.
-    /// Otherwise the result is also `None` while the disk is writing: a new entry would have to wait for that write
-    /// anyway, so more requests are collected. If the queue holds only results, which no client waits for, the entry
-    /// follows the previous results after at least `results_interval`.
+    /// Returns when to propose the next entry, or `None` if nothing is queued. A full entry is
+    /// proposed at once. Otherwise the result is also `None` while the disk is writing: a new entry
+    /// would have to wait for that write anyway, so more requests are collected. If the queue holds
+    /// only results, which no client waits for, the entry follows the previous results after at
+    /// least `results_interval`.
     pub(super) fn next_deadline(
         &self,
         now: Instant,

@@ -11,7 +11,8 @@ use super::Core;
 use super::event::ErrorReply;
 use super::recovery::encode_snapshot;
 
-/// The first bytes of a backup. The length of its record follows in 8 bytes, then the record and its hash.
+/// The first bytes of a backup. The length of its record follows in 8 bytes, then the record and
+/// its hash.
 const MAGIC: &[u8] = b"ziggurat backup 1\n";
 /// How long the leader keeps a backup of which no part is read.
 const KEPT_FOR: Duration = Duration::from_secs(60);

@@ -1,8 +1,8 @@
 //! The time that the masters agree on: the median of their clocks.
 //!
-//! This time stamps log entries and decides when old jobs and files expire. Because it is the median, a single wrong
-//! clock has no effect. Every Raft message contains its sender's time, so a new leader knows the clocks of the majority
-//! that elected it.
+//! This time stamps log entries and decides when old jobs and files expire. Because it is the
+//! median, a single wrong clock has no effect. Every Raft message contains its sender's time, so a
+//! new leader knows the clocks of the majority that elected it.
 
 use std::collections::BTreeMap;
 
@@ -39,14 +39,16 @@ impl MasterClocks {
             .map(|(node, offset)| (*node, *offset))
     }
 
-    /// The lower median: of two clocks, the earlier one. This errs on the side of deleting data late.
+    /// The lower median: of two clocks, the earlier one. This errs on the side of deleting data
+    /// late.
     fn median(&self, state: &State) -> Option<i64> {
         let mut offsets: Vec<i64> = self.of_voters(state).map(|(_, offset)| offset).collect();
         offsets.sort_unstable();
         offsets.get(offsets.len().saturating_sub(1) / 2).copied()
     }
 
-    /// The time that the voters agree on. Falls back to `own`, this master's clock, if no voter's clock is known.
+    /// The time that the voters agree on. Falls back to `own`, this master's clock, if no voter's
+    /// clock is known.
     pub(super) fn agreed(&self, state: &State, own: WallTime, now: Instant) -> WallTime {
         self.median(state)
             .map_or(own, |offset| WallTime(now.0.saturating_add_signed(offset)))

@@ -1,4 +1,5 @@
-//! Requests that the leader makes itself: registrations, epochs, archived data, expiry, and blocks of the ledger.
+//! Requests that the leader makes itself: registrations, epochs, archived data, expiry, and blocks
+//! of the ledger.
 
 use wire::NodeId;
 use wire::record::{NodeRecord, StoredFile};

@@ -1,9 +1,9 @@
 //! Encoding and decoding of the requests in log entries.
 //!
-//! Most requests are messages from other nodes, stored as they were received. The leader decodes a request before it
-//! proposes it, and every master decodes it again to apply it, with the same code. Requests that only the leader makes
-//! begin with a byte that is not a message type, so a peer cannot send them. A request with a field that this version
-//! does not know is refused.
+//! Most requests are messages from other nodes, stored as they were received. The leader decodes a
+//! request before it proposes it, and every master decodes it again to apply it, with the same
+//! code. Requests that only the leader makes begin with a byte that is not a message type, so a
+//! peer cannot send them. A request with a field that this version does not know is refused.
 
 mod access_change;
 mod message;
@@ -81,7 +81,8 @@ impl LeaderRequest<'_> {
     }
 }
 
-/// Maximum number of running ranges in a `Cancel`. Further chunks are recorded as if they had been waiting.
+/// Maximum number of running ranges in a `Cancel`. Further chunks are recorded as if they had been
+/// waiting.
 pub const CANCEL_RUNNING_MAX: usize = 1024;
 
 /// Reports an entry that this build must neither apply nor skip.
@@ -97,9 +98,11 @@ pub enum EntryError {
     Unreadable { index: u64 },
 }
 
-/// Returns the bytes of an entry for `State::apply`. The empty entries of Raft belong to every build.
+/// Returns the bytes of an entry for `State::apply`. The empty entries of Raft belong to every
+/// build.
 pub fn payload<'a>(entry: &'a Entry, own: &BuildName) -> Result<&'a [u8], EntryError> {
-    // A membership change has them in `context`, because its `data` is protobuf from raft-rs, which is never parsed.
+    // A membership change has them in `context`, because its `data` is protobuf from raft-rs, which
+    // is never parsed.
     let data = match entry.entry_type {
         EntryType::EntryNormal if entry.data.is_empty() => return Ok(&[]),
         EntryType::EntryNormal => &entry.data,

@@ -15,15 +15,17 @@ use raft::eraftpb::{Entry, HardState};
 /// An event for a master.
 #[derive(Clone, Copy, Debug)]
 pub enum Event<'a> {
-    /// A message from an admitted peer. `role` is the role in its certificate, or `None` for a local socket, which is
-    /// trusted. `key` is the key of the sender's account, or zero for peers with a certificate.
+    /// A message from an admitted peer. `role` is the role in its certificate, or `None` for a
+    /// local socket, which is trusted. `key` is the key of the sender's account, or zero for peers
+    /// with a certificate.
     Received {
         from: PeerId,
         role: Option<Role>,
         key: ClientKey,
         frame: &'a [u8],
     },
-    /// A message from another master over the connection `peer`. `payload` is part of a snapshot, or empty.
+    /// A message from another master over the connection `peer`. `payload` is part of a snapshot,
+    /// or empty.
     FromMaster {
         peer: PeerId,
         from: NodeId,
@@ -48,11 +50,11 @@ pub enum Event<'a> {
         ticket: Ticket,
         refusal: Option<&'a str>,
     },
-    /// The disk has no space for a `Persist`. The shell keeps retrying the write. The disk counts as full until the
-    /// next `Persisted`.
+    /// The disk has no space for a `Persist`. The shell keeps retrying the write. The disk counts
+    /// as full until the next `Persisted`.
     DiskFull,
-    /// The free disk space fell below the reserve, or rose above it. The reserve is for requests that end or delete
-    /// something.
+    /// The free disk space fell below the reserve, or rose above it. The reserve is for requests
+    /// that end or delete something.
     DiskLow { is_low: bool },
     /// The newest daily backup of this master has this time.
     BackedUp { at: WallTime },
@@ -103,8 +105,8 @@ pub enum Action {
     Admit { keys: Vec<AdmittedKey> },
     /// Makes data durable, then returns the ticket.
     Persist(Persist),
-    /// Makes a snapshot durable and keeps the previous one, then returns the ticket. A restart begins with the newest
-    /// snapshot: see `Recovered`.
+    /// Makes a snapshot durable and keeps the previous one, then returns the ticket. A restart
+    /// begins with the newest snapshot: see `Recovered`.
     SaveSnapshot {
         ticket: Ticket,
         index: u64,

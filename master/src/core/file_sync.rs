@@ -1,12 +1,13 @@
 //! Synchronizes storage nodes with the log, in reply to their heartbeats.
 //!
-//! There is no separate request to delete a file. Instead, a storage node regularly receives the next page of the list
-//! of files that it should have, and deletes those that are marked for deletion. A lost page is sent again in the next
-//! pass over the list. By comparing the list with its disk, the node also finds files that the log does not record, and
-//! files that it has lost.
+//! There is no separate request to delete a file. Instead, a storage node regularly receives the
+//! next page of the list of files that it should have, and deletes those that are marked for
+//! deletion. A lost page is sent again in the next pass over the list. By comparing the list with
+//! its disk, the node also finds files that the log does not record, and files that it has lost.
 //!
-//! Uploads wait for all copies, so files with too few copies exist only after a node was down, added or drained. One of
-//! the nodes that have such a file is asked to copy it. Files that cannot be copied do not delay others.
+//! Uploads wait for all copies, so files with too few copies exist only after a node was down,
+//! added or drained. One of the nodes that have such a file is asked to copy it. Files that cannot
+//! be copied do not delay others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -42,8 +43,8 @@ fn empty_page(state: &State) -> ReconcileFiles {
 }
 
 impl FileSync {
-    /// Returns the messages that `master` sends in reply to a heartbeat of `node`. Empty unless `node` is a storage
-    /// node.
+    /// Returns the messages that `master` sends in reply to a heartbeat of `node`. Empty unless
+    /// `node` is a storage node.
     pub(super) fn messages(
         &mut self,
         master: NodeId,
@@ -130,7 +131,8 @@ impl FileSync {
         files
     }
 
-    /// A page of the files that users have deleted. While there are any, these pages alternate with normal ones.
+    /// A page of the files that users have deleted. While there are any, these pages alternate with
+    /// normal ones.
     fn removed_page(&mut self, master: NodeId, node: NodeId, state: &State) -> Option<Vec<u8>> {
         let is_there = |file: &&FileId| state.files.is_at(**file, node);
         let files: Vec<FileId> = state
@@ -145,7 +147,8 @@ impl FileSync {
             return None;
         }
         self.hurried.insert(node);
-        // The page covers an empty range of ids, so the node does not compare its other files with it.
+        // The page covers an empty range of ids, so the node does not compare its other files with
+        // it.
         let num_files = files.len() as u32;
         let fixed = ReconcileFiles {
             after: LAST,

@@ -48,7 +48,8 @@ impl Core {
             return;
         };
 
-        // A leader that joined recently may be missing from this master's state until its snapshot has been fetched.
+        // A leader that joined recently may be missing from this master's state until its snapshot
+        // has been fetched.
         let is_member = from != turn.node
             && (self.snapshots.is_fetching_from(from) || self.state.members.contains_key(&from));
 
@@ -88,10 +89,10 @@ impl Core {
         registered.max(received).max(own)
     }
 
-    /// Checks whether the sender of a message is a member with undamaged data. Each master counts its boots in its data
-    /// directory. A count below the known one means that the directory was lost; a different boot with the same count
-    /// means that it was copied. Such a process may lack entries that were acknowledged under its identity, so it is
-    /// excluded.
+    /// Checks whether the sender of a message is a member with undamaged data. Each master counts
+    /// its boots in its data directory. A count below the known one means that the directory was
+    /// lost; a different boot with the same count means that it was copied. Such a process may lack
+    /// entries that were acknowledged under its identity, so it is excluded.
     fn accepts_sender(
         &mut self,
         peer: PeerId,
@@ -110,8 +111,8 @@ impl Core {
             return false;
         }
 
-        // Exclude a removed master only once its removal is durable here. Until then, a crash could undo the removal,
-        // and this master would need the removed master's vote again.
+        // Exclude a removed master only once its removal is durable here. Until then, a crash could
+        // undo the removal, and this master would need the removed master's vote again.
         let removed_at = self
             .state
             .removed
@@ -165,7 +166,8 @@ impl Core {
         let code = ErrorCode::Excluded;
         let kind = Some(Kind::RaftMessage);
         let frame = wire::error_frame(turn.node, code, kind, boot.0, JobId::NIL, detail);
-        // Reply on the sender's connection: `Action::ToMaster` could reach the legitimate process instead.
+        // Reply on the sender's connection: `Action::ToMaster` could reach the legitimate process
+        // instead.
         turn.actions.push(Action::Send { to: peer, frame });
     }
 
@@ -243,8 +245,8 @@ impl Core {
         }
     }
 
-    /// Rejects entries and requests a snapshot in which this master is a member. A joining master cannot start from the
-    /// entries alone, because no entry lists the founders of the group.
+    /// Rejects entries and requests a snapshot in which this master is a member. A joining master
+    /// cannot start from the entries alone, because no entry lists the founders of the group.
     fn request_first_snapshot(&self, to: NodeId, step: &Message, turn: &mut Turn<'_>) {
         let index = step.index;
         let reject = true;
@@ -314,7 +316,8 @@ impl Core {
         }
     }
 
-    /// Sends this follower's registration to the leader, and repeats it until the log contains the current boot.
+    /// Sends this follower's registration to the leader, and repeats it until the log contains the
+    /// current boot.
     fn send_hello(&mut self, turn: &mut Turn<'_>) {
         let leader = self
             .peers
@@ -392,8 +395,8 @@ impl Core {
         self.connect_members(turn);
     }
 
-    /// After its removal, this master keeps running until another master confirms that it can exit. The only purpose of
-    /// the message sent here is to trigger that confirmation.
+    /// After its removal, this master keeps running until another master confirms that it can exit.
+    /// The only purpose of the message sent here is to trigger that confirmation.
     fn request_exclusion(&mut self, turn: &mut Turn<'_>) {
         if !self.is_hello_due(turn.now) || !self.state.removed.contains_key(&turn.node) {
             return;
@@ -439,7 +442,8 @@ impl Core {
             .extend(removed.map(|(node, _)| Action::DisconnectMaster { node }));
     }
 
-    /// Handles the loss of leadership. Clients are redirected to the new leader, and repeat their requests there.
+    /// Handles the loss of leadership. Clients are redirected to the new leader, and repeat their
+    /// requests there.
     pub(super) fn resign(&mut self, turn: &mut Turn<'_>) {
         self.leading_since = None;
         self.presence = Default::default();

@@ -1,4 +1,5 @@
-//! Finds the guest workers that have ended without leaving, for example because their allocation was killed.
+//! Finds the guest workers that have ended without leaving, for example because their allocation
+//! was killed.
 //!
 //! Silence counts only while this master leads: without a leader, no guest could have been heard.
 

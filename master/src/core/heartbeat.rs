@@ -15,7 +15,8 @@ use super::event::{ErrorReply, Turn};
 use super::presence::STARTS_MAX;
 
 impl Core {
-    /// Handles the heartbeat of a node that is not a load balancer. A worker's heartbeat contains the chunks that run.
+    /// Handles the heartbeat of a node that is not a load balancer. A worker's heartbeat contains
+    /// the chunks that run.
     pub(super) fn on_heartbeat(
         &mut self,
         from: PeerId,
@@ -44,8 +45,9 @@ impl Core {
         }
     }
 
-    /// Records a heartbeat, and returns the chunks that the node runs. `None` if the message tells nothing about the
-    /// node's current boot. Followers call this too, so that a new leader knows at once what runs.
+    /// Records a heartbeat, and returns the chunks that the node runs. `None` if the message tells
+    /// nothing about the node's current boot. Followers call this too, so that a new leader knows
+    /// at once what runs.
     pub(super) fn note_heartbeat(
         &mut self,
         fixed: &WorkerStatus,
@@ -56,7 +58,8 @@ impl Core {
         let boot = fixed.boot;
         let record = self.state.nodes.get(&node)?;
         self.presence.on_contact(&self.state, node, boot, turn.now);
-        // The status of a single chunk is for load balancers. Here it only shows that the worker is alive.
+        // The status of a single chunk is for load balancers. Here it only shows that the worker is
+        // alive.
         if !fixed.job_uuid.is_nil() || !self.presence.is_current(node, boot) {
             return None;
         }
@@ -77,7 +80,8 @@ impl Core {
         Some(running)
     }
 
-    /// A worker that was declared lost may come back with its runs still going. Their chunks have not crashed it.
+    /// A worker that was declared lost may come back with its runs still going. Their chunks have
+    /// not crashed it.
     fn forgive_survivors(&mut self, worker: NodeId, running: &[RunningChunk]) {
         let has_survived =
             |run: &&RunningChunk| self.state.jobs[&run.job].has_survived(run.chunk, run.attempt);
@@ -124,8 +128,9 @@ impl Core {
         self.answer_heartbeat(from, kind, fixed.header.sender(), fixed.boot, turn);
     }
 
-    /// Answers a heartbeat. If the node's current boot is not registered, the reply is an error that makes it register
-    /// again: the master that received its `node_hello` may have lost that request.
+    /// Answers a heartbeat. If the node's current boot is not registered, the reply is an error
+    /// that makes it register again: the master that received its `node_hello` may have lost that
+    /// request.
     fn answer_heartbeat(
         &self,
         to: PeerId,

@@ -86,8 +86,8 @@ impl Core {
         }
     }
 
-    /// Replies to a request with its outcome. `index` is the index of its entry, or of the state that already contained
-    /// the request.
+    /// Replies to a request with its outcome. `index` is the index of its entry, or of the state
+    /// that already contained the request.
     pub(super) fn answer(
         &self,
         reply: &PendingReply,
@@ -203,7 +203,8 @@ impl Core {
         let mut list = NodeList::default();
         let mut size = 0;
         for record in self.state.listed_nodes() {
-            // With thousands of storage nodes, the list does not fit. The node fetches the rest with a query.
+            // With thousands of storage nodes, the list does not fit. The node fetches the rest
+            // with a query.
             if size >= wire::limit::BLOCK_SIZE {
                 break;
             }

@@ -1,5 +1,5 @@
-//! What the leader adds to the meter from heartbeats: the progress of long runs, and workers that have become suspect.
-//! It also stops the runs that their fund no longer covers.
+//! What the leader adds to the meter from heartbeats: the progress of long runs, and workers that
+//! have become suspect. It also stops the runs that their fund no longer covers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,8 @@ use super::state::day_of;
 const REPORT_RUNS_MAX: usize = 8_192;
 /// Maximum number of runs that wait for a request. Others are due again at their next heartbeat.
 const DUE_MAX: usize = 16 * REPORT_RUNS_MAX;
-/// Paid runs are reported so many times as often as others, because their fund must not be overdrawn.
+/// Paid runs are reported so many times as often as others, because their fund must not be
+/// overdrawn.
 const PAID_FACTOR: u32 = 5;
 
 /// The leader's next reports.
@@ -25,7 +26,8 @@ const PAID_FACTOR: u32 = 5;
 pub(super) struct DueReports {
     /// By job, worker and chunk.
     runs: BTreeMap<(JobId, NodeId, u32), RunProgress>,
-    /// The workers that were suspect at the last tick. One that is admitted again meanwhile stays admitted.
+    /// The workers that were suspect at the last tick. One that is admitted again meanwhile stays
+    /// admitted.
     suspects: BTreeSet<NodeId>,
 }
 
@@ -83,7 +85,8 @@ impl Core {
         }
     }
 
-    /// Tells a worker to return the runs that are more than their fund covers. The youngest ones are stopped.
+    /// Tells a worker to return the runs that are more than their fund covers. The youngest ones
+    /// are stopped.
     pub(super) fn stop_uncovered(
         &self,
         worker: NodeId,
@@ -130,7 +133,8 @@ impl Core {
         }
     }
 
-    /// Proposes what is due. A budget that is used up also needs an entry to learn that a new day has begun.
+    /// Proposes what is due. A budget that is used up also needs an entry to learn that a new day
+    /// has begun.
     pub(super) fn consider_meter(&mut self, wall: WallTime) {
         if !self.is_ready() || self.is_disk_full || self.backlog.contains(RequestKey::Meter) {
             return;

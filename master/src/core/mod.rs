@@ -8,7 +8,8 @@
 //! 3. When a majority has made it durable, every master applies it to the replicated `state`.
 //! 4. `leader` replies to the client, and `watch` sends the resulting events to watchers.
 //!
-//! `query` answers from the replicated state and from `presence`, which contains the latest heartbeats.
+//! `query` answers from the replicated state and from `presence`, which contains the latest
+//! heartbeats.
 #![warn(
     clippy::wildcard_enum_match_arm,
     clippy::match_wildcard_for_single_variants
@@ -86,14 +87,15 @@ use succession::Succession;
 use switch::{Departure, PendingSwitch};
 use watch::{Topic, WatchSource, Watchers};
 
-/// Number of ticks after a restart during which a master takes no part in elections. If there is a leader, it contacts
-/// the master within this time.
+/// Number of ticks after a restart during which a master takes no part in elections. If there is a
+/// leader, it contacts the master within this time.
 const NO_VOTE_TICKS: u32 = 20;
 
 /// The timers of a master.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Timer {
-    /// Starts an election. Set once at startup if this is the only master, which need not wait for an election timeout.
+    /// Starts an election. Set once at startup if this is the only master, which need not wait for
+    /// an election timeout.
     Campaign,
     /// A tick of raft-rs, and periodic work. Runs at most once per turn.
     Tick,
@@ -126,7 +128,8 @@ pub struct Core {
     /// Time of the newest daily backup of this master.
     backed_up_at: Option<WallTime>,
     troubles: health::Troubles,
-    /// Time at which this master became leader and had applied all earlier entries. `None` if it does not lead.
+    /// Time at which this master became leader and had applied all earlier entries. `None` if it
+    /// does not lead.
     leading_since: Option<Instant>,
     /// The term in which it became leader.
     leading_term: u64,
@@ -376,7 +379,8 @@ impl Core {
         self.leading_since.is_some()
     }
 
-    /// True while a new leader gives this node time to send its first message. Until then it does not count as lost.
+    /// True while a new leader gives this node time to send its first message. Until then it does
+    /// not count as lost.
     fn awaits_contact(&self, node: NodeId, now: Instant) -> bool {
         self.presence.last_contact(node).is_none()
             && self
@@ -409,8 +413,8 @@ impl Core {
         (self.is_ready() || self.follows()) && is_registered && self.are_seeds_imported
     }
 
-    /// Panics if the core is inconsistent. `checked` holds the index of the last state that was checked, so that an
-    /// unchanged state is skipped. It must be `None` for a new core.
+    /// Panics if the core is inconsistent. `checked` holds the index of the last state that was
+    /// checked, so that an unchanged state is skipped. It must be `None` for a new core.
     pub fn check_invariants(&self, checked: &mut Option<u64>) {
         if checked.replace(self.state.index) != Some(self.state.index) {
             self.state.check_invariants();
@@ -441,7 +445,8 @@ impl Core {
                     self.raft.campaign();
                 }
                 Timer::Tick => {
-                    // After a pause, missed ticks are not repeated: they would only cause elections.
+                    // After a pause, missed ticks are not repeated: they would only cause
+                    // elections.
                     self.timers
                         .set(Timer::Tick, turn.now + self.config.timings.tick_ms);
                     if !self.is_vote_suspended(turn.now) {
@@ -482,12 +487,13 @@ impl Core {
         self.flush(turn);
     }
 
-    /// Performs the work that raft-rs requests: persists data, sends messages and applies committed entries.
+    /// Performs the work that raft-rs requests: persists data, sends messages and applies committed
+    /// entries.
     fn advance(&mut self, turn: &mut Turn<'_>) {
         let mut topics = BTreeSet::new();
         while self.departure.is_none() {
-            // Resign before applying a new leader's entries. They may have the same indexes as this master's proposals,
-            // whose clients would then get the wrong replies.
+            // Resign before applying a new leader's entries. They may have the same indexes as this
+            // master's proposals, whose clients would then get the wrong replies.
             if self.is_ready() && !(self.raft.is_leader() && self.raft.term() == self.leading_term)
             {
                 self.resign(turn);

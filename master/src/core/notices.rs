@@ -12,8 +12,8 @@ pub(super) const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 const FORMER_MASTERS_S: u64 = 90 * 86_400;
 
 impl Core {
-    /// The masters that may still run the generation before this one. Clients that reach them would get
-    /// acknowledgements for work that never runs.
+    /// The masters that may still run the generation before this one. Clients that reach them would
+    /// get acknowledgements for work that never runs.
     pub(super) fn former_masters(&self, wall: WallTime) -> impl Iterator<Item = &NodeRecord> {
         let is_recent =
             wall.0 / 1_000_000 < self.state.generation().saturating_add(FORMER_MASTERS_S);

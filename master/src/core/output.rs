@@ -1,9 +1,11 @@
-//! Forwards requests for the output of running chunks to their workers, and the answers to the clients. Sessions
-//! (commands that users run next to a running chunk) and requests to requeue or signal a chunk take the same path.
-//! So does the question why a job waits, which goes to the primary load balancer.
+//! Forwards requests for the output of running chunks to their workers, and the answers to the
+//! clients. Sessions (commands that users run next to a running chunk) and requests to requeue or
+//! signal a chunk take the same path. So does the question why a job waits, which goes to the
+//! primary load balancer.
 //!
-//! The leader stores no output. If a request or answer is lost, for example because the leader changed, the client asks
-//! again. The leader's view of the running chunks may be slightly stale, so requests name the attempt.
+//! The leader stores no output. If a request or answer is lost, for example because the leader
+//! changed, the client asks again. The leader's view of the running chunks may be slightly stale,
+//! so requests name the attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +23,8 @@ use super::shares::{Owner, Shares};
 use super::state::access::may_see;
 use super::state::{Caller, State};
 
-/// Maximum number of requests that wait for a worker. If all answers arrive at once, they take 16 MiB.
+/// Maximum number of requests that wait for a worker. If all answers arrive at once, they take 16
+/// MiB.
 const READS_MAX: usize = 256;
 /// Maximum size of a request's body, which holds the command and input of a session.
 const BODY_SIZE_MAX: usize = 1 << 20;
@@ -141,7 +144,8 @@ pub(super) struct OutputRelay {
     workers: BTreeMap<NodeId, PeerId>,
     /// The reverse of `workers`.
     by_peer: BTreeSet<(PeerId, NodeId)>,
-    /// Keyed by the request number sent to the worker. Numbers increase, so the oldest request is first.
+    /// Keyed by the request number sent to the worker. Numbers increase, so the oldest request is
+    /// first.
     reads: BTreeMap<u64, ForwardedRead>,
     shares: Shares,
     last_number: u64,
@@ -189,7 +193,8 @@ impl OutputRelay {
         }
     }
 
-    /// Forwards a request to the worker that runs the chunk. If none does, answers it without output.
+    /// Forwards a request to the worker that runs the chunk. If none does, answers it without
+    /// output.
     pub(super) fn on_request(
         &mut self,
         from: PeerId,
@@ -318,8 +323,8 @@ impl OutputRelay {
         Ok(self.last_number)
     }
 
-    /// Forwards a worker's answer to the client. Ignores answers that are late or were not requested. `renumbered`
-    /// returns the answer with the number of the client's request.
+    /// Forwards a worker's answer to the client. Ignores answers that are late or were not
+    /// requested. `renumbered` returns the answer with the number of the client's request.
     pub(super) fn on_answer<M: FixedPart>(
         &mut self,
         from: PeerId,

@@ -15,12 +15,13 @@ pub(super) struct MasterPeers {
     names: BTreeMap<u64, NodeId>,
     /// The newest boot from which each master sent a message.
     pub boots: BTreeMap<NodeId, BootNonce>,
-    /// Until this time, or until a leader contacts it, this master takes no part in elections. The leader's first
-    /// message reveals whether this master has lost data.
+    /// Until this time, or until a leader contacts it, this master takes no part in elections. The
+    /// leader's first message reveals whether this master has lost data.
     pub no_vote_until: Instant,
     /// Address and key of the masters that the shell is connected to.
     pub connected: BTreeMap<NodeId, (String, ClientKey)>,
-    /// Time of the last message by which this master registered, or asked for confirmation of its removal.
+    /// Time of the last message by which this master registered, or asked for confirmation of its
+    /// removal.
     pub hello_at: Option<Instant>,
     /// Time of the last notices.
     pub notice_at: Option<Instant>,

@@ -1,7 +1,7 @@
 //! Which nodes are alive, and which chunks they run, according to their heartbeats.
 //!
-//! This is the view of one master. Facts that others rely on, such as a lost worker or a new primary load balancer,
-//! become entries of the log.
+//! This is the view of one master. Facts that others rely on, such as a lost worker or a new
+//! primary load balancer, become entries of the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -101,8 +101,8 @@ impl Presence {
         }
     }
 
-    /// Records a worker's statistics on input files. A resent result carries older statistics, which then apply until
-    /// the next heartbeat.
+    /// Records a worker's statistics on input files. A resent result carries older statistics,
+    /// which then apply until the next heartbeat.
     pub(super) fn on_inputs(&mut self, state: &State, status: &WorkerStatus) {
         let node = status.header.sender();
         let is_worker = state
@@ -150,8 +150,9 @@ impl Presence {
             .any(|node| is_storage(&node) && self.is_alive(node, now, silence_max))
     }
 
-    /// Records the chunks that run on a worker. A chunk's start time is computed from the first heartbeat that lists
-    /// it, and then kept: later heartbeats would only make it jitter with the network delay.
+    /// Records the chunks that run on a worker. A chunk's start time is computed from the first
+    /// heartbeat that lists it, and then kept: later heartbeats would only make it jitter with the
+    /// network delay.
     pub(super) fn on_running(
         &mut self,
         worker: NodeId,
@@ -246,8 +247,9 @@ impl Presence {
         self.workers.contains_key(&worker)
     }
 
-    /// Records the heartbeat of a load balancer. Returns false if it is not registered in this boot. Followers call
-    /// this too, so that a new leader knows at once which load balancers are silent.
+    /// Records the heartbeat of a load balancer. Returns false if it is not registered in this
+    /// boot. Followers call this too, so that a new leader knows at once which load balancers are
+    /// silent.
     pub(super) fn on_balancer_heartbeat(
         &mut self,
         state: &State,
@@ -360,7 +362,8 @@ impl Presence {
             .filter(|view| view.epoch == epoch.number)
     }
 
-    /// The chunks of a job that run at their current attempt, by chunk. If two workers report one, the first counts.
+    /// The chunks of a job that run at their current attempt, by chunk. If two workers report one,
+    /// the first counts.
     pub(super) fn runs_of(
         &self,
         job: &AcceptedJob,

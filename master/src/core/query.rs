@@ -31,7 +31,8 @@ use page::{after_previous, by_position, numbered, page_of};
 
 /// A single record may exceed the page size, but must fit into a message.
 const ANSWER_SIZE_MAX: usize = FRAME_SIZE_MAX - KIB;
-/// How long a master that has just started waits for the heartbeats of workers before it answers queries without them.
+/// How long a master that has just started waits for the heartbeats of workers before it answers
+/// queries without them.
 const BLIND_MAX: Duration = Duration::from_secs(2);
 
 /// Who asks, and when.

@@ -1,8 +1,8 @@
 //! Consensus: raft-rs, with a log in memory and a disk that confirms writes later.
 //!
-//! raft-rs decides which data must be durable, which messages to send, and which entries are committed. Messages that
-//! depend on a `Persist` are kept here until its ticket returns. If a vote or an acknowledgement were sent earlier, a
-//! crash could revoke it.
+//! raft-rs decides which data must be durable, which messages to send, and which entries are
+//! committed. Messages that depend on a `Persist` are kept here until its ticket returns. If a vote
+//! or an acknowledgement were sent earlier, a crash could revoke it.
 
 pub(super) mod frame;
 mod log;
@@ -20,16 +20,16 @@ use frame::SnapshotFile;
 pub use frame::raft_id;
 pub use log::{Log, LogError};
 
-/// Ticks without a leader after which a follower may campaign. The actual timeout is random, between this value and
-/// twice this value.
+/// Ticks without a leader after which a follower may campaign. The actual timeout is random,
+/// between this value and twice this value.
 const ELECTION_TICKS: usize = 10;
 const HEARTBEAT_TICKS: usize = 2;
 
 /// A `Ready` of raft-rs that is not durable yet.
 struct PendingReady {
     number: u64,
-    /// `None` if it is durable, or contains nothing to persist. Even then it stays queued, because raft-rs must be
-    /// notified in order.
+    /// `None` if it is durable, or contains nothing to persist. Even then it stays queued, because
+    /// raft-rs must be notified in order.
     ticket: Option<Ticket>,
     since: Instant,
     /// Messages to send once it is durable.
@@ -47,14 +47,17 @@ pub struct RaftOutput {
     pub committed: Vec<Entry>,
     /// Index of a snapshot that replaces the state, before any entry is applied.
     pub snapshot: Option<u64>,
-    /// Confirmed reads: the number from `read_index`, and the index that must be applied before the read is answered.
+    /// Confirmed reads: the number from `read_index`, and the index that must be applied before the
+    /// read is answered.
     pub reads: Vec<(u64, u64)>,
 }
 
-/// Upper bound of terms and indexes in messages. raft-rs increments these numbers, which must not overflow.
+/// Upper bound of terms and indexes in messages. raft-rs increments these numbers, which must not
+/// overflow.
 const COUNT_MAX: u64 = u64::MAX / 2;
 
-/// Reports a message that would make raft-rs panic. No correct master sends it, unless this one lost data.
+/// Reports a message that would make raft-rs panic. No correct master sends it, unless this one
+/// lost data.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StepError {
     #[error(
@@ -93,7 +96,8 @@ impl Raft {
             id: raft_id(id),
             election_tick: ELECTION_TICKS,
             heartbeat_tick: HEARTBEAT_TICKS,
-            // The index of the snapshot, not the commit index: entries after the snapshot are applied again.
+            // The index of the snapshot, not the commit index: entries after the snapshot are
+            // applied again.
             applied: log.compacted_index(),
             max_size_per_msg: MIB as u64,
             max_inflight_msgs: 64,
@@ -125,7 +129,8 @@ impl Raft {
         self.node.raft.state == StateRole::Leader
     }
 
-    /// True if this leader has applied all entries of earlier leaders. Only then can it answer reads.
+    /// True if this leader has applied all entries of earlier leaders. Only then can it answer
+    /// reads.
     pub fn is_current(&self) -> bool {
         self.is_leader() && self.node.raft.apply_to_current_term()
     }
@@ -149,7 +154,8 @@ impl Raft {
     }
 
     pub fn tick(&mut self) {
-        // raft-rs draws timeouts from a thread-local generator, which would make a simulation irreproducible.
+        // raft-rs draws timeouts from a thread-local generator, which would make a simulation
+        // irreproducible.
         let drawn = mix(self.seed ^ mix(self.node.raft.id) ^ mix(self.term().wrapping_add(1)));
         let timeout = ELECTION_TICKS + (drawn % ELECTION_TICKS as u64) as usize;
         self.node.raft.set_randomized_election_timeout(timeout);
@@ -163,8 +169,8 @@ impl Raft {
         Some(self.node.raft.raft_log.last_index())
     }
 
-    /// Appends an entry that changes the members. Its requests are in `context`. `None` if the previous change is not
-    /// applied yet.
+    /// Appends an entry that changes the members. Its requests are in `context`. `None` if the
+    /// previous change is not applied yet.
     pub fn propose_change(
         &mut self,
         member: u64,
@@ -224,7 +230,8 @@ impl Raft {
         self.commit_index().saturating_sub(matched)
     }
 
-    /// True if this leader recently received a message from the member, which lacks at most `lag_max` entries.
+    /// True if this leader recently received a message from the member, which lacks at most
+    /// `lag_max` entries.
     pub fn has_caught_up(&self, member: u64, lag_max: u64) -> bool {
         let progress = self
             .node
@@ -273,7 +280,8 @@ impl Raft {
         ];
         let last = self.node.raft.raft_log.last_index();
         let is_current = step.term >= self.term();
-        // No follower can have acknowledged more than this leader's log, and only index 0 has no term.
+        // No follower can have acknowledged more than this leader's log, and only index 0 has no
+        // term.
         let is_beyond = step.msg_type == MessageType::MsgAppendResponse
             && step.term == self.term()
             && self.is_leader()
@@ -322,8 +330,8 @@ impl Raft {
         self.node.raft.leader_id
     }
 
-    /// Asks the other members to confirm that this master still leads. The returned number appears in
-    /// `RaftOutput::reads`, unless a message is lost.
+    /// Asks the other members to confirm that this master still leads. The returned number appears
+    /// in `RaftOutput::reads`, unless a message is lost.
     pub fn read_index(&mut self) -> u64 {
         self.last_read += 1;
         self.node.read_index(self.last_read.to_le_bytes().to_vec());
@@ -352,7 +360,8 @@ impl Raft {
             .collect()
     }
 
-    /// The index up to which all other active members have the log. `u64::MAX` if there are none. Only leaders know it.
+    /// The index up to which all other active members have the log. `u64::MAX` if there are none.
+    /// Only leaders know it.
     pub fn matched_by_others(&self) -> u64 {
         let me = self.node.raft.id;
         let others = self
@@ -367,7 +376,8 @@ impl Raft {
             .unwrap_or(u64::MAX)
     }
 
-    /// Transfers leadership to the active voter with the longest log, if there is one. `is_fit` may rule members out.
+    /// Transfers leadership to the active voter with the longest log, if there is one. `is_fit` may
+    /// rule members out.
     pub fn transfer_leader(&mut self, is_fit: impl Fn(u64) -> bool) {
         if !self.is_leader() {
             return;
@@ -391,7 +401,8 @@ impl Raft {
         self.node.raft.lead_transferee.is_some()
     }
 
-    /// Returns the work that raft-rs requests. Data to persist is appended to the turn's actions instead.
+    /// Returns the work that raft-rs requests. Data to persist is appended to the turn's actions
+    /// instead.
     pub(super) fn take_ready(&mut self, turn: &mut Turn<'_>) -> RaftOutput {
         let mut output = RaftOutput::default();
         while self.node.has_ready() {
@@ -438,7 +449,8 @@ impl Raft {
 
             if let Some(ticket) = ticket {
                 let hard_state = self.node.store().hard_state.clone();
-                // The log on disk may be older than the snapshot if a crash happened after the snapshot was fetched.
+                // The log on disk may be older than the snapshot if a crash happened after the
+                // snapshot was fetched.
                 let snapshot = snapshot.or_else(|| self.node.mut_store().take_disk_restart());
                 turn.actions.push(Action::Persist(Persist {
                     ticket,

@@ -1,7 +1,8 @@
 //! Requests that wait for the confirmation that this master still leads.
 //!
-//! A leader that was replaced does not know it at first, and its state may be outdated. So an answer from the state
-//! waits until a majority has confirmed the leader. One round of messages serves all requests that arrived before it.
+//! A leader that was replaced does not know it at first, and its state may be outdated. So an
+//! answer from the state waits until a majority has confirmed the leader. One round of messages
+//! serves all requests that arrived before it.
 
 use std::collections::VecDeque;
 

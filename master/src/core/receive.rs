@@ -104,8 +104,9 @@ impl Core {
                 self.on_balancer_heartbeat(from, &fixed, body, turn)
             }
             ToMaster::Query(..) => self.answer_when_confirmed(received, turn),
-            // Only a watch that is ahead of this state needs leadership confirmed. Other answers name the range of
-            // indexes that they cover, so they are correct even if this leader was replaced.
+            // Only a watch that is ahead of this state needs leadership confirmed. Other answers
+            // name the range of indexes that they cover, so they are correct even if this leader
+            // was replaced.
             ToMaster::Watch(fixed, _) if watch::is_ahead(&fixed, &self.state) => {
                 self.answer_when_confirmed(received, turn);
             }

@@ -18,7 +18,8 @@ pub struct Recovered {
     pub hard_state: HardState,
 }
 
-/// Reports why a master cannot start from its disk. Ignoring any of these errors could lose acknowledged requests.
+/// Reports why a master cannot start from its disk. Ignoring any of these errors could lose
+/// acknowledged requests.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecoverError {
     #[error("cannot read the snapshot: {0}")]
@@ -32,8 +33,8 @@ pub enum RecoverError {
 }
 
 impl Recovered {
-    /// Applies a `Persist`. Its entries replace the existing ones from the same index on. If it has a snapshot, all
-    /// existing entries are dropped.
+    /// Applies a `Persist`. Its entries replace the existing ones from the same index on. If it has
+    /// a snapshot, all existing entries are dropped.
     pub fn persist(&mut self, persist: &Persist) {
         if persist.snapshot.is_some() {
             self.entries.clear();
@@ -57,7 +58,8 @@ impl Recovered {
         self.entries.retain(|entry| entry.index > index);
     }
 
-    /// Returns the state of the snapshot, its term, and all later entries, including those that may not be committed.
+    /// Returns the state of the snapshot, its term, and all later entries, including those that may
+    /// not be committed.
     pub fn into_unapplied(
         self,
         members: &[NodeId],
@@ -168,7 +170,8 @@ fn unpack(bytes: &[u8]) -> Result<(SnapshotHeader, Vec<u8>), DecodeError> {
     Ok((header, state))
 }
 
-/// Checks that the build `own` can continue from the snapshot of a switch. The error names the record that it cannot read.
+/// Checks that the build `own` can continue from the snapshot of a switch. The error names the
+/// record that it cannot read.
 pub fn check_snapshot(bytes: &[u8], own: &BuildName) -> Result<(), String> {
     let (header, state) =
         unpack(bytes).map_err(|error| format!("it cannot read the snapshot: {error}"))?;

@@ -1,6 +1,7 @@
 //! Decides when old jobs and unused files are deleted.
 //!
-//! The leader proposes only cutoff times. Each master then finds the older jobs and files in the replicated state.
+//! The leader proposes only cutoff times. Each master then finds the older jobs and files in the
+//! replicated state.
 
 use wire::{Duration, Instant, WallTime};
 
@@ -11,17 +12,19 @@ use crate::config::Retention;
 /// The clock that determines the age of jobs and files.
 #[derive(Debug, Default)]
 pub(super) struct RetentionClock {
-    /// The time of the newest entry when this master became leader (see `Leaps`), and the monotonic time at that moment.
+    /// The time of the newest entry when this master became leader (see `Leaps`), and the monotonic
+    /// time at that moment.
     start: Option<(u64, Instant)>,
     /// Earliest time at which the next job's remains may be deleted early because storage is full.
     spare_at: Instant,
 }
 
-/// While storage is full, the interval between deleting the remains of two jobs. Storage nodes need this time to free
-/// the space.
+/// While storage is full, the interval between deleting the remains of two jobs. Storage nodes need
+/// this time to free the space.
 const SPARE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The log gets an entry at least this often, so that idle time counts: see `Leaps`. In microseconds.
+/// The log gets an entry at least this often, so that idle time counts: see `Leaps`. In
+/// microseconds.
 const ENTRY_INTERVAL_US: u64 = 3_000_000_000;
 
 impl RetentionClock {
@@ -33,8 +36,8 @@ impl RetentionClock {
         }
     }
 
-    /// The request to delete data that is older than `retention` allows, if there is any. If storage is full, the
-    /// request also deletes the remains of the oldest job.
+    /// The request to delete data that is older than `retention` allows, if there is any. If
+    /// storage is full, the request also deletes the remains of the oldest job.
     pub(super) fn expiry(
         &mut self,
         state: &State,
@@ -52,8 +55,8 @@ impl RetentionClock {
             return is_entry_due.then(Expiry::default);
         }
 
-        // If the wall clock jumps ahead, jobs and files must not expire early. So time also passes no faster than the
-        // monotonic clock.
+        // If the wall clock jumps ahead, jobs and files must not expire early. So time also passes
+        // no faster than the monotonic clock.
         let (start, at) = *self
             .start
             .get_or_insert((state.leaps.counted(state.stamp), now));

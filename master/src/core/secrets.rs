@@ -1,8 +1,8 @@
 //! Encrypts secrets for the log, and decrypts them for the workers and gateways that need them.
 //!
-//! One key encrypts all secrets. The first leader that needs it derives it from its own secret key, and the log has it
-//! encrypted for each master, so it needs no file and no setting. A core draws no random numbers: each nonce is a keyed
-//! hash of what it encrypts.
+//! One key encrypts all secrets. The first leader that needs it derives it from its own secret key,
+//! and the log has it encrypted for each master, so it needs no file and no setting. A core draws
+//! no random numbers: each nonce is a keyed hash of what it encrypts.
 
 use content::{SealedRange, hash_bytes};
 use crypto_box::aead::Aead;
@@ -26,7 +26,8 @@ const NONCE_SIZE: usize = 24;
 struct BoxKey([u8; 32]);
 
 impl BoxKey {
-    /// A hash of `bytes` that only the holder of this key can compute. `purpose` keeps its uses apart.
+    /// A hash of `bytes` that only the holder of this key can compute. `purpose` keeps its uses
+    /// apart.
     fn derive(self, purpose: &str, bytes: &[u8]) -> Hash {
         hash_bytes(&[&self.0, purpose.as_bytes(), &[0], bytes].concat())
     }
@@ -57,7 +58,8 @@ impl BoxKey {
     }
 }
 
-/// Precedes each value, so that equal values have different ciphertexts, and none is valid under another name.
+/// Precedes each value, so that equal values have different ciphertexts, and none is valid under
+/// another name.
 fn label(account: AccountId, name: &str) -> Vec<u8> {
     [&account.padded(), name.as_bytes(), &[0]].concat()
 }

@@ -1,8 +1,8 @@
 //! Saves this master's snapshots, offers them to followers, and fetches snapshots from the leader.
 //!
-//! A follower that needs deleted log entries is offered a snapshot, and fetches it from the leader in parts. raft-rs
-//! learns of the snapshot only when it is durable on the follower. If another build continues from it, only its header
-//! is read, and that build is run.
+//! A follower that needs deleted log entries is offered a snapshot, and fetches it from the leader
+//! in parts. raft-rs learns of the snapshot only when it is durable on the follower. If another
+//! build continues from it, only its header is read, and that build is run.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,8 @@ use crate::config::{CoreConfig, Limits};
 const LEADER: PeerId = PeerId(0);
 /// Offers of larger snapshots are invalid: no master could hold them in memory. In bytes.
 const LENGTH_MAX: u64 = 1 << 38;
-/// Ticks without a request after which the leader assumes that a follower has stopped fetching the snapshot.
+/// Ticks without a request after which the leader assumes that a follower has stopped fetching the
+/// snapshot.
 const OFFER_TICKS: u32 = 100;
 
 /// The newest snapshot of this master, and the one that it fetches.
@@ -32,8 +33,8 @@ const OFFER_TICKS: u32 = 100;
 pub(super) struct Snapshots {
     /// The build of this program.
     build: BuildName,
-    /// While this master waits to join: the other builds that it has. It takes no snapshot that needs another one, so that
-    /// it can still join after the group has switched to its build.
+    /// While this master waits to join: the other builds that it has. It takes no snapshot that
+    /// needs another one, so that it can still join after the group has switched to its build.
     joins_with: Option<Vec<BuildName>>,
     /// Index of the newest snapshot. It may not be durable yet.
     pub index: u64,
@@ -41,14 +42,15 @@ pub(super) struct Snapshots {
     pub log_bytes: usize,
     /// True if the members have changed since the newest snapshot.
     pub has_new_members: bool,
-    /// Index of the newest durable snapshot. After a crash, only entries up to here are known to be committed: the log
-    /// does not record which later ones were.
+    /// Index of the newest durable snapshot. After a crash, only entries up to here are known to be
+    /// committed: the log does not record which later ones were.
     pub durable_index: u64,
     saving: Option<SavingSnapshot>,
     fetch: Option<SnapshotFetch>,
     /// The newest durable snapshot, for followers. Not kept in a group of one.
     offered: Option<OfferedSnapshot>,
-    /// Time at which each member was offered the snapshot or last requested a part of it, by raft id.
+    /// Time at which each member was offered the snapshot or last requested a part of it, by raft
+    /// id.
     pub requested_at: BTreeMap<u64, Instant>,
 }
 
@@ -118,9 +120,9 @@ impl Snapshots {
         }
     }
 
-    /// Saves the state if enough entries were applied since the newest snapshot, or if the members have changed. A
-    /// joining master needs a snapshot that lists it as a member, and a removed master keeps running until its removal
-    /// is in a durable snapshot.
+    /// Saves the state if enough entries were applied since the newest snapshot, or if the members
+    /// have changed. A joining master needs a snapshot that lists it as a member, and a removed
+    /// master keeps running until its removal is in a durable snapshot.
     pub(super) fn save_if_due(
         &mut self,
         state: &State,
@@ -179,7 +181,8 @@ impl Snapshots {
             .filter(|build| *build != self.build)
     }
 
-    /// Handles the confirmation that a snapshot is durable, and deletes the log entries that it replaces.
+    /// Handles the confirmation that a snapshot is durable, and deletes the log entries that it
+    /// replaces.
     pub(super) fn on_saved(
         &mut self,
         ticket: Ticket,
@@ -203,7 +206,8 @@ impl Snapshots {
             limits.log_entries_kept,
             limits.log_entry_bytes_kept,
         );
-        // Keep the entries that active followers need, unless the log becomes too large. Then they get the snapshot.
+        // Keep the entries that active followers need, unless the log becomes too large. Then they
+        // get the snapshot.
         let is_small = raft.log().size() <= limits.log_bytes_kept_max;
         let index = if raft.is_leader() && is_small {
             unneeded.min(raft.matched_by_others())
@@ -217,7 +221,8 @@ impl Snapshots {
         });
     }
 
-    /// Passes the leader's offer to raft-rs. It accepts the snapshot, unless this master has newer entries by now.
+    /// Passes the leader's offer to raft-rs. It accepts the snapshot, unless this master has newer
+    /// entries by now.
     fn on_fetched(&mut self, fetch: SnapshotFetch, raft: &mut Raft) {
         let members = fetch
             .offer
@@ -367,7 +372,8 @@ impl Snapshots {
         self.advance_fetch(turn);
     }
 
-    /// Collects the blocks that have arrived and requests more. A complete snapshot is checked and saved.
+    /// Collects the blocks that have arrived and requests more. A complete snapshot is checked and
+    /// saved.
     fn advance_fetch(&mut self, turn: &mut Turn<'_>) {
         let Some(fetch) = &mut self.fetch else { return };
         while let Some(block) = fetch.download.next_block(turn.now) {
@@ -426,7 +432,8 @@ impl Snapshots {
         });
     }
 
-    /// Reports members that have given up on the offered snapshot, and repeats a request that was not answered.
+    /// Reports members that have given up on the offered snapshot, and repeats a request that was
+    /// not answered.
     pub(super) fn on_tick(&mut self, raft: &mut Raft, tick: Duration, turn: &mut Turn<'_>) {
         for member in raft.snapshotting() {
             let requested_at = *self.requested_at.entry(member).or_insert(turn.now);

@@ -1,7 +1,8 @@
 //! The replicated state, and how log entries change it.
 //!
-//! `State::apply` is a pure function of the state and an entry's bytes. It accepts any bytes. Masters that applied the
-//! same entries hold the same state, so time comes only from the entries' stamps.
+//! `State::apply` is a pure function of the state and an entry's bytes. It accepts any bytes.
+//! Masters that applied the same entries hold the same state, so time comes only from the entries'
+//! stamps.
 
 pub mod access;
 mod access_change;
@@ -87,14 +88,16 @@ pub use usage::{UsageKey, day_of};
 
 /// Everything that all masters agree on.
 ///
-/// A snapshot is the record of this struct. The fields that it ignores are derived when it is loaded (`snapshot.rs`).
+/// A snapshot is the record of this struct. The fields that it ignores are derived when it is
+/// loaded (`snapshot.rs`).
 #[derive(Clone, PartialEq, Debug, Default, bilrost::Message)]
 #[bilrost(default_per_field)]
 pub struct State {
     /// Index of the last applied entry.
     #[bilrost(1)]
     pub index: u64,
-    /// Hash chain over all entries, outcomes and events. Two masters whose chains are equal hold equal states.
+    /// Hash chain over all entries, outcomes and events. Two masters whose chains are equal hold
+    /// equal states.
     #[bilrost(2)]
     pub chain: Hash,
     /// Stamp of the newest entry. It never decreases.
@@ -106,8 +109,8 @@ pub struct State {
     #[bilrost(5)]
     pub epoch: Epoch,
     // Number 6 is retired.
-    /// Identifies the group of masters. Derived from the uuids of its founders; 0 while this master waits to join a
-    /// group.
+    /// Identifies the group of masters. Derived from the uuids of its founders; 0 while this master
+    /// waits to join a group.
     #[bilrost(7)]
     pub group: u64,
     #[bilrost(8)]
@@ -115,7 +118,8 @@ pub struct State {
     /// Removed masters and the index of the entry that removed them. They can never be added again.
     #[bilrost(9)]
     pub removed: BTreeMap<NodeId, u64>,
-    /// Version of the node list that `node_welcome` contains: masters, load balancers and storage nodes.
+    /// Version of the node list that `node_welcome` contains: masters, load balancers and storage
+    /// nodes.
     #[bilrost(10)]
     pub nodes_version: u64,
     /// Version of the keys that `node_welcome` contains. Workers get none.
@@ -210,13 +214,15 @@ pub struct State {
     /// The images of tasks. Each is kept until its task is refreshed or removed.
     #[bilrost(tag(21), encoding(packed))]
     pub(crate) image_files: BTreeSet<FileId>,
-    /// Configured number of copies of each file. This is a setting of this master, not part of the log.
+    /// Configured number of copies of each file. This is a setting of this master, not part of the
+    /// log.
     #[bilrost(ignore)]
     pub(crate) copies: u32,
 }
 
 impl State {
-    /// The state of a new group. Without founders, the state of a master that waits to join a group.
+    /// The state of a new group. Without founders, the state of a master that waits to join a
+    /// group.
     pub fn founded(founders: &[NodeId]) -> Self {
         let members: BTreeMap<_, _> = founders
             .iter()
@@ -232,7 +238,8 @@ impl State {
         }
     }
 
-    /// The uuid of the cluster, with its bytes in text order. Signatures are valid for one cluster only.
+    /// The uuid of the cluster, with its bytes in text order. Signatures are valid for one cluster
+    /// only.
     pub fn cluster(&self) -> [u8; 16] {
         let hash =
             content::hash_bytes(&[b"cluster".as_slice(), &self.group.to_le_bytes()].concat());
@@ -302,7 +309,8 @@ impl State {
             return refused;
         }
 
-        // The description comes first, because the request may remove the node or job that it names.
+        // The description comes first, because the request may remove the node or job that it
+        // names.
         let event = describe(self, account, &request)
             .filter(|text| !self.admin_events.is_routine(account, text, self.stamp));
         let outcome = self.apply_request(request, by, key, applied);

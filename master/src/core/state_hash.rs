@@ -1,8 +1,8 @@
 //! Detects masters whose states differ.
 //!
-//! Masters that applied the same entries hold the same state, unless a disk, memory or program is faulty. So each
-//! master regularly sends the hash chain of its state to the others. A master stops if more than half of the others
-//! agree on a different hash.
+//! Masters that applied the same entries hold the same state, unless a disk, memory or program is
+//! faulty. So each master regularly sends the hash chain of its state to the others. A master stops
+//! if more than half of the others agree on a different hash.
 
 use std::collections::{BTreeMap, VecDeque};
 

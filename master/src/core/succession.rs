@@ -1,8 +1,9 @@
 //! Chooses the primary load balancer.
 //!
-//! No load balancer promotes itself: only the leader grants the next epoch. It replaces a primary that has restarted,
-//! is silent, is connected to clearly fewer workers than another load balancer, is drained, or is of another
-//! release than the masters. Only a load balancer of their release can read all their events, so no other is chosen.
+//! No load balancer promotes itself: only the leader grants the next epoch. It replaces a primary
+//! that has restarted, is silent, is connected to clearly fewer workers than another load balancer,
+//! is drained, or is of another release than the masters. Only a load balancer of their release can
+//! read all their events, so no other is chosen.
 
 use wire::record::NodeRecord;
 use wire::{Duration, Instant, NodeState, Role};
@@ -12,19 +13,23 @@ use super::presence::Presence;
 use super::state::{Epoch, State};
 use crate::config::CoreConfig;
 
-/// How long a primary must be connected to clearly fewer workers than another load balancer before it is replaced.
+/// How long a primary must be connected to clearly fewer workers than another load balancer before
+/// it is replaced.
 const OUTNUMBERED_MAX: Duration = Duration::from_secs(3);
 /// How long a new leader waits for the heartbeat of a silent primary before it replaces it.
 const LEADER_GRACE: Duration = Duration::from_millis(100);
-/// Upper limit of the hold-down: the time after a replacement during which the new primary is not replaced.
+/// Upper limit of the hold-down: the time after a replacement during which the new primary is not
+/// replaced.
 const HOLD_DOWN_MAX: Duration = Duration::from_secs(30);
 
 /// State of the leader between two grants.
 #[derive(Debug, Default)]
 pub(super) struct Succession {
-    /// Time since which another load balancer is connected to clearly more workers than the primary.
+    /// Time since which another load balancer is connected to clearly more workers than the
+    /// primary.
     outnumbered_since: Option<Instant>,
-    /// Time of the last replacement, and the hold-down that follows it. Replacing a restarted primary does not count.
+    /// Time of the last replacement, and the hold-down that follows it. Replacing a restarted
+    /// primary does not count.
     replaced: Option<(Instant, Duration)>,
 }
 
@@ -92,7 +97,8 @@ impl Succession {
             .get(&primary)
             .filter(|record| number != 0 && is_primary(record))
         {
-            // In a large cluster, a difference of a few workers is no reason to replace the primary.
+            // In a large cluster, a difference of a few workers is no reason to replace the
+            // primary.
             let is_clearly_more =
                 |one: u32, other: u32| one > other && u64::from(one) * 4 >= u64::from(other) * 5;
             let is_outnumbered = is_clearly_more(workers_of(next), workers_of(record));

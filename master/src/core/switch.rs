@@ -1,11 +1,12 @@
 //! Switches all masters to another build, at one snapshot. See `doc/decisions/0028-builds.md`.
 //!
-//! The leader stops proposing, applies its whole log, and computes the snapshot that the switch would leave. Only if the
-//! next build can load that snapshot does it propose the switch, as the very next entry. A master that applies the switch
-//! saves that snapshot, applies nothing more, and runs the next build.
+//! The leader stops proposing, applies its whole log, and computes the snapshot that the switch
+//! would leave. Only if the next build can load that snapshot does it propose the switch, as the
+//! very next entry. A master that applies the switch saves that snapshot, applies nothing more, and
+//! runs the next build.
 //!
-//! A new leader proposes nothing before it has applied the log of earlier terms. So no entry of the old build can follow a
-//! switch.
+//! A new leader proposes nothing before it has applied the log of earlier terms. So no entry of the
+//! old build can follow a switch.
 
 use wire::{BuildName, ErrorCode, NodeId, WallTime, log};
 

@@ -6,8 +6,8 @@ use wire::{ArraySpec, FileId, FixedPart, Hash, JobId, NodeId, SubmitJob};
 
 use super::entry::run_task_frame;
 
-/// Returns a log request that combines a signed command to start a task with the job that runs it. `None` if the
-/// command is invalid or of another kind.
+/// Returns a log request that combines a signed command to start a task with the job that runs it.
+/// `None` if the command is invalid or of another kind.
 pub(super) fn with_job(ledger: &Ledger, command: &[u8], sender: NodeId) -> Option<Vec<u8>> {
     let parsed = SignedCommand::decode(command)
         .ok()

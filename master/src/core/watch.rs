@@ -1,8 +1,9 @@
 //! Serves watches: requests for the events that follow a log index.
 //!
-//! A watcher asks for everything after an index. If the events after it were discarded, it receives a snapshot of the
-//! current state instead. Every message contains its range of indexes, so a watcher notices lost messages. If there are
-//! no new events, the watch stays open until one occurs or a time limit passes.
+//! A watcher asks for everything after an index. If the events after it were discarded, it receives
+//! a snapshot of the current state instead. Every message contains its range of indexes, so a
+//! watcher notices lost messages. If there are no new events, the watch stays open until one occurs
+//! or a time limit passes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -120,7 +121,8 @@ impl Watchers {
         }
     }
 
-    /// Index of the last entry that has events. If all events were discarded, the index of the last discarded one.
+    /// Index of the last entry that has events. If all events were discarded, the index of the last
+    /// discarded one.
     pub(super) fn last(&self) -> u64 {
         self.past.back().map_or(self.start, |entry| entry.index)
     }
@@ -169,8 +171,8 @@ impl Watchers {
         Some(watch)
     }
 
-    /// The events of a topic after an index, limited to the size of a batch, and the index up to which they are
-    /// complete.
+    /// The events of a topic after an index, limited to the size of a batch, and the index up to
+    /// which they are complete.
     fn after(&self, topic: Topic, after: u64, newest: u64) -> (Vec<&[u8]>, u64) {
         let first = self.past.partition_point(|entry| entry.index <= after);
         let (mut events, mut size): (Vec<&[u8]>, usize) = (Vec::new(), 0);
@@ -281,7 +283,8 @@ impl Watchers {
         }
     }
 
-    /// Sends the events after an index, or a snapshot if they were discarded. Returns false if there are none.
+    /// Sends the events after an index, or a snapshot if they were discarded. Returns false if
+    /// there are none.
     fn send_events(&self, watch: &OpenWatch, source: WatchSource<'_>, turn: &mut Turn<'_>) -> bool {
         if watch.after < self.start {
             source.send_snapshot(watch, turn);
@@ -335,7 +338,8 @@ impl EncodedEvent {
     }
 }
 
-/// True if the watch names an unknown job or an index beyond this state. A deposed leader must not answer it.
+/// True if the watch names an unknown job or an index beyond this state. A deposed leader must not
+/// answer it.
 pub(super) fn is_ahead(fixed: &Watch, state: &State) -> bool {
     let is_unknown = !fixed.job_uuid.is_nil() && !state.jobs.contains_key(&fixed.job_uuid);
     is_unknown || fixed.after > state.index
@@ -387,7 +391,8 @@ impl WatchSource<'_> {
         self.send_parts(watch.from, batch, events, turn);
     }
 
-    /// Sends events in as many messages as necessary, at least one. `batch` has the fields that they share.
+    /// Sends events in as many messages as necessary, at least one. `batch` has the fields that
+    /// they share.
     fn send_parts(&self, to: PeerId, batch: WatchBatch, events: &[&[u8]], turn: &mut Turn<'_>) {
         let all = parts(events);
         for (part, events) in (0..).zip(&all) {

@@ -1,4 +1,5 @@
-//! Writes a backup each day, on a thread of its own: the directory may be on a slow or missing disk.
+//! Writes a backup each day, on a thread of its own: the directory may be on a slow or missing
+//! disk.
 
 use std::fs::{self, DirBuilder};
 use std::io;

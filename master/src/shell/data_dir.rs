@@ -1,9 +1,10 @@
 //! The data directory: the master's identity, and how it became a member of its group.
 //!
-//! A master that lost its directory would have forgotten its votes and acknowledgements. So a master starts without
-//! data only if the file `FOUNDERS` marks it as new. That file is written by `zg cluster init`, or when the master
-//! joins with an invitation, in which case the group adds it as a learner. The last step of the first start writes
-//! `MEMBERS`. If that file exists, the identity and the log must exist too.
+//! A master that lost its directory would have forgotten its votes and acknowledgements. So a
+//! master starts without data only if the file `FOUNDERS` marks it as new. That file is written by
+//! `zg cluster init`, or when the master joins with an invitation, in which case the group adds it
+//! as a learner. The last step of the first start writes `MEMBERS`. If that file exists, the
+//! identity and the log must exist too.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -14,7 +15,8 @@ use wire::NodeId;
 
 /// Folder of the log in the data directory.
 pub(super) const LOG: &str = "log";
-/// The uuids of the masters that found the group, one per line, or `JOINED`. If empty, this master founds it alone.
+/// The uuids of the masters that found the group, one per line, or `JOINED`. If empty, this master
+/// founds it alone.
 pub(super) const FOUNDERS: &str = "FOUNDERS";
 /// Permanent copy of `FOUNDERS`, or `JOINED`.
 pub(super) const MEMBERS: &str = "MEMBERS";
@@ -59,7 +61,8 @@ pub(super) struct DataDir {
 }
 
 impl DataDir {
-    /// Opens the directory. Nothing is created in a directory without a master, unless it contains `FOUNDERS`.
+    /// Opens the directory. Nothing is created in a directory without a master, unless it contains
+    /// `FOUNDERS`.
     pub(super) fn open(dir: &Path, node: Option<NodeId>) -> Result<Self, DataDirError> {
         let members_path = dir.join(MEMBERS);
         let founders_path = dir.join(FOUNDERS);

@@ -1,12 +1,14 @@
 //! The disk of a master: a thread for the log and a thread for snapshots.
 //!
-//! The log is stored by raft-engine. All writes that are queued when the log thread is free share one fsync. If an
-//! fsync fails, it is unknown which data is durable, so the process aborts and recovers at the next start.
+//! The log is stored by raft-engine. All writes that are queued when the log thread is free share
+//! one fsync. If an fsync fails, it is unknown which data is durable, so the process aborts and
+//! recovers at the next start.
 //!
-//! A full disk is handled in two steps. If less than `free_bytes_min` is free, the core receives `DiskLow` and refuses
-//! new jobs and files, but still accepts requests that end or delete something. If less than a quarter of that is free,
-//! nothing is written: the core receives `DiskFull`, and the log thread waits for space. Snapshots wait for space too,
-//! but the core is not notified of that.
+//! A full disk is handled in two steps. If less than `free_bytes_min` is free, the core receives
+//! `DiskLow` and refuses new jobs and files, but still accepts requests that end or delete
+//! something. If less than a quarter of that is free, nothing is written: the core receives
+//! `DiskFull`, and the log thread waits for space. Snapshots wait for space too, but the core is
+//! not notified of that.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -36,11 +38,12 @@ const GROUP: u64 = 1;
 const HARD_STATE: &[u8] = b"hard_state";
 /// Key under which the sequence number of the last write is stored, little-endian. See `mark`.
 const WRITE: &[u8] = b"write";
-/// Key under which the index of the last deleted entry is stored, little-endian. The snapshot must cover all entries up
-/// to it.
+/// Key under which the index of the last deleted entry is stored, little-endian. The snapshot must
+/// cover all entries up to it.
 const COMPACTED: &[u8] = b"compacted";
 
-/// Start of each log file of raft-engine: magic bytes and version. The alignment follows, in 8 bytes.
+/// Start of each log file of raft-engine: magic bytes and version. The alignment follows, in 8
+/// bytes.
 const FILE_HEAD: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5\0\0\0\0\0\0\0\x02";
 
 /// Commands in the channel to the log thread. Further ones wait in `DiskThreads::waiting`.
@@ -49,7 +52,8 @@ const COMMANDS_MAX: usize = 1_024;
 const WRITE_SIZE_MAX: usize = 16 * wire::limit::MIB;
 /// How often the free space of a full disk is checked.
 const FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// 1/`UNTOUCHED_PART` of `free_bytes_min` is never used, because a write that fails halfway would abort the master.
+/// 1/`UNTOUCHED_PART` of `free_bytes_min` is never used, because a write that fails halfway would
+/// abort the master.
 const UNTOUCHED_PART: u64 = 4;
 
 /// An event from the disk threads.
@@ -58,7 +62,8 @@ pub(super) enum DiskEvent {
     /// All data up to this ticket is durable.
     Persisted(Ticket),
     SnapshotSaved(Ticket),
-    /// There is no space for the log. The write is tried again, so a `Persisted` follows once there is.
+    /// There is no space for the log. The write is tried again, so a `Persisted` follows once there
+    /// is.
     Full,
     /// The free space fell below `free_bytes_min`, or rose above it.
     Low(bool),
@@ -79,7 +84,8 @@ struct SnapshotCommand {
 /// Queues commands for the disk threads and returns their events.
 pub(super) struct DiskThreads {
     commands: Orders<LogCommand>,
-    /// Commands for which the channel has no room. Their number is limited, because the core limits its backlog.
+    /// Commands for which the channel has no room. Their number is limited, because the core limits
+    /// its backlog.
     waiting: VecDeque<LogCommand>,
     saves: Orders<SnapshotCommand>,
     /// At most two: this master's own snapshot, and one from the leader.
@@ -176,8 +182,8 @@ impl DiskThreads {
         self.done.try_recv().ok()
     }
 
-    /// Waits for the threads to exit. Commands that were not forwarded to them are dropped, which is safe because they
-    /// were never acknowledged.
+    /// Waits for the threads to exit. Commands that were not forwarded to them are dropped, which
+    /// is safe because they were never acknowledged.
     pub(super) fn close(self) {
         let Self {
             commands,
@@ -292,8 +298,8 @@ fn damaged(log: &Path, what: &dyn Display) -> LoadError {
     LoadError::Damaged(format!("log {} is damaged: {what}", log.display()))
 }
 
-/// Refuses log files whose header has a nonzero alignment. This program never writes one, so the header is damaged, and
-/// raft-engine would allocate a buffer of that size.
+/// Refuses log files whose header has a nonzero alignment. This program never writes one, so the
+/// header is damaged, and raft-engine would allocate a buffer of that size.
 fn check_heads(log: &Path) -> Result<(), LoadError> {
     let failed = |source: io::Error| LoadError::Log {
         path: log.to_owned(),
@@ -415,8 +421,8 @@ impl LogThread {
         }
     }
 
-    /// Waits for a command. While space is low, it also polls the free space: new jobs are refused then, so no command
-    /// may arrive to trigger a check.
+    /// Waits for a command. While space is low, it also polls the free space: new jobs are refused
+    /// then, so no command may arrive to trigger a check.
     fn next_command(
         &mut self,
         commands: &node::channel::Receiver<LogCommand>,
@@ -435,8 +441,8 @@ impl LogThread {
         }
     }
 
-    /// Returns the free space, and notifies the core when it crosses `free_bytes_min`. `None` if the shell has shut
-    /// down.
+    /// Returns the free space, and notifies the core when it crosses `free_bytes_min`. `None` if
+    /// the shell has shut down.
     fn look(&mut self) -> Option<u64> {
         let free = free_bytes(&self.dir);
         let is_low = free < self.free_bytes_min;
@@ -454,8 +460,8 @@ impl LogThread {
         Some(free)
     }
 
-    /// Waits until there is space for a write of `size` bytes, and meanwhile reports a full disk to the core. Returns
-    /// false if the shell has shut down.
+    /// Waits until there is space for a write of `size` bytes, and meanwhile reports a full disk to
+    /// the core. Returns false if the shell has shut down.
     fn wait_for_room(&mut self, size: u64) -> bool {
         let needed = (self.free_bytes_min / UNTOUCHED_PART).saturating_add(size);
         let mut is_reported = false;
@@ -481,7 +487,8 @@ impl LogThread {
         let mut batch = LogBatch::default();
         for persist in persists {
             if let Some((index, _)) = persist.snapshot {
-                // `Clean` also deletes the hard state and the numbers, which are written again below.
+                // `Clean` also deletes the hard state and the numbers, which are written again
+                // below.
                 batch.add_command(GROUP, Command::Clean);
                 batch
                     .put(GROUP, COMPACTED.to_vec(), index.to_le_bytes().to_vec())
@@ -557,8 +564,8 @@ impl SnapshotThread {
         }
     }
 
-    /// Waits until there is space for a snapshot of `size` bytes. The core is not notified, because the log can still
-    /// grow. Returns false if the shell has shut down.
+    /// Waits until there is space for a snapshot of `size` bytes. The core is not notified, because
+    /// the log can still grow. Returns false if the shell has shut down.
     fn wait_for_room(
         &self,
         size: u64,

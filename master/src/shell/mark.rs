@@ -1,10 +1,11 @@
 //! Records how much of the log is durable, to detect a log that lost acknowledged data.
 //!
-//! A crash can interrupt a write that was not acknowledged, and a broken disk can damage one that was. Both leave
-//! garbage at the end of the log. To tell them apart, writes are numbered, and the file `SYNCED` contains the number
-//! of the last synced write. A log that ends before that write lost acknowledged data. `SYNCED` is overwritten in
-//! place and not synced, which would double the cost of a write. It is exact after a crash of the process. After a
-//! power loss it may be too low, but never too high.
+//! A crash can interrupt a write that was not acknowledged, and a broken disk can damage one that
+//! was. Both leave garbage at the end of the log. To tell them apart, writes are numbered, and the
+//! file `SYNCED` contains the number of the last synced write. A log that ends before that write
+//! lost acknowledged data. `SYNCED` is overwritten in place and not synced, which would double the
+//! cost of a write. It is exact after a crash of the process. After a power loss it may be too low,
+//! but never too high.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -24,7 +25,8 @@ pub(super) struct SyncMark {
 }
 
 impl SyncMark {
-    /// Opens the mark. Creates it if it is missing and `is_new` is true, that is, if the log is empty.
+    /// Opens the mark. Creates it if it is missing and `is_new` is true, that is, if the log is
+    /// empty.
     pub(super) fn open(dir: &Path, is_new: bool) -> Result<Self, LoadError> {
         let path = dir.join(NAME);
         let failed = |source| LoadError::Io {
@@ -50,8 +52,8 @@ impl SyncMark {
     /// Records that the log is durable up to this write.
     pub(super) fn set(&self, number: u64) {
         if let Err(error) = self.file.write_all_at(&encode(number), 0) {
-            // If the mark is too low, damage may be taken for an interrupted write, but an undamaged log is never
-            // refused.
+            // If the mark is too low, damage may be taken for an interrupted write, but an
+            // undamaged log is never refused.
             tracing::warn!(path = %self.path.display(), %error, "cannot record the last synced write");
         }
     }

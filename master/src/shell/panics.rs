@@ -1,4 +1,5 @@
-//! Catches the panics after which a master has something to say. All others abort the process at once.
+//! Catches the panics after which a master has something to say. All others abort the process at
+//! once.
 
 use std::backtrace::Backtrace;
 use std::cell::Cell;
@@ -18,7 +19,8 @@ pub(super) struct CaughtPanic {
     pub(super) place: String,
 }
 
-/// Calls `work`, and returns its panic as an error. Whatever it has changed may then be inconsistent.
+/// Calls `work`, and returns its panic as an error. Whatever it has changed may then be
+/// inconsistent.
 pub(super) fn caught<T>(work: impl FnOnce() -> T) -> Result<T, CaughtPanic> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {

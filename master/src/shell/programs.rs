@@ -1,7 +1,8 @@
 //! The copies of programs in a data directory, one for each build.
 //!
-//! They let a master go on with the build of its log after another one was installed. Programs of different builds start
-//! each other, so the names in this file never change: the paths, the options and the variable.
+//! They let a master go on with the build of its log after another one was installed. Programs of
+//! different builds start each other, so the names in this file never change: the paths, the
+//! options and the variable.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufRead, BufReader};
@@ -30,8 +31,8 @@ pub const PRINT_BUILD: &str = "--build";
 pub const CHECK_SNAPSHOT: &str = "--check-snapshot";
 /// Number of programs that are kept besides the installed one and the one that runs.
 const OTHERS_KEPT: usize = 2;
-/// If this variable is set, a hard link replaces the copy. That is safe only if the installed file is never
-/// overwritten in place, as with cargo.
+/// If this variable is set, a hard link replaces the copy. That is safe only if the installed file
+/// is never overwritten in place, as with cargo.
 const LINK_VARIABLE: &str = "ZG_LINK_PROGRAM";
 /// A test makes another build by appending this text and a word to the file of the program.
 const SUFFIX_MARK: &str = "\nbuild suffix: ";
@@ -86,7 +87,8 @@ pub fn program_path(dir: &Path, build: &BuildName) -> PathBuf {
     dir.join(DIR).join(build.as_str())
 }
 
-/// Copies the running program into the data directory, unless less than `free_bytes_min` would be left.
+/// Copies the running program into the data directory, unless less than `free_bytes_min` would be
+/// left.
 pub(super) fn keep_own(dir: &Path, free_bytes_min: u64) -> io::Result<()> {
     let path = program_path(dir, own_build());
     let fresh = dir.join(DIR).join("new");

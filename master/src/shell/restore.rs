@@ -1,8 +1,9 @@
-//! Reads the data directory of a master that does not run, and gives it the state of a new generation.
+//! Reads the data directory of a master that does not run, and gives it the state of a new
+//! generation.
 //!
-//! The old data moves to `replaced-GENERATION`. That folder is called `replaced.partial` until the new data is complete,
-//! and the next restore finishes or undoes what a crash has interrupted. Meanwhile, the master has either all of its old
-//! data, or all of the new, or refuses to start.
+//! The old data moves to `replaced-GENERATION`. That folder is called `replaced.partial` until the
+//! new data is complete, and the next restore finishes or undoes what a crash has interrupted.
+//! Meanwhile, the master has either all of its old data, or all of the new, or refuses to start.
 
 use std::fs::{self, File};
 use std::io;
@@ -73,9 +74,11 @@ impl StoppedMaster {
         Ok(master)
     }
 
-    /// The state after all entries of the log, or those before an index, and the numbers that this master has used.
+    /// The state after all entries of the log, or those before an index, and the numbers that this
+    /// master has used.
     ///
-    /// Entries count even if this master does not know that they were committed: they may have been acknowledged.
+    /// Entries count even if this master does not know that they were committed: they may have been
+    /// acknowledged.
     pub fn read(&self, before: Option<u64>) -> Result<(State, UsedNumbers), RestoreError> {
         let founders = founders_of(&self.dir)?;
         let recovered = disk::read(&self.dir)?;
@@ -105,7 +108,8 @@ impl StoppedMaster {
             let data = match (entry::payload(entry, own_build()), &switch) {
                 (Ok(data), _) => data,
                 (Err(EntryError::OtherBuild { build, .. }), Some((index, snapshot))) => {
-                    // That build has written an entry, so the switch was committed, and it can go on from there.
+                    // That build has written an entry, so the switch was committed, and it can go
+                    // on from there.
                     let saved = snapshot::save(&self.dir, *index, Vec::clone(snapshot));
                     saved.map_err(|source| LoadError::Io {
                         path: self.dir.clone(),
@@ -145,7 +149,8 @@ impl StoppedMaster {
         Ok((state, used))
     }
 
-    /// Makes `state` the only data of the master `node`. Returns the folder with the old data, if there was any.
+    /// Makes `state` the only data of the master `node`. Returns the folder with the old data, if
+    /// there was any.
     pub fn replace(&self, node: NodeId, state: &State, term: u64) -> io::Result<Option<PathBuf>> {
         let has_data = DATA.iter().any(|name| self.dir.join(name).exists());
         for step in self.steps(node, state, term) {
@@ -240,7 +245,8 @@ mod tests {
 
     const NODE: NodeId = NodeId([1; 16]);
 
-    /// Starts a master as far as its directory is concerned, and returns the generation of its state.
+    /// Starts a master as far as its directory is concerned, and returns the generation of its
+    /// state.
     fn start(dir: &Path) -> Option<u64> {
         let data = DataDir::open(dir, Some(NODE)).ok()?;
         let recovered = disk::read(dir).unwrap();

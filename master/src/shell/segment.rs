@@ -92,8 +92,8 @@ fn run(mut holders: Holders, waiting: &channel::Receiver<SegmentUpload>, done: &
     }
 }
 
-/// Tries each node once. The hash selects the first one, and drained nodes are tried last. The core repeats failed
-/// uploads.
+/// Tries each node once. The hash selects the first one, and drained nodes are tried last. The core
+/// repeats failed uploads.
 fn put(holders: &mut Holders, mut source: Source, nodes: &[NodeRecord]) -> Option<StoredFile> {
     let hash = source.hash().expect("reading memory cannot fail");
     let first = usize::from(hash.0[0]);

@@ -1,7 +1,8 @@
 //! Snapshot files: the bytes of a snapshot, followed by their BLAKE3 hash.
 //!
-//! A file is renamed to its final name once it is durable, so it is always complete. The two newest files are kept. A
-//! damaged snapshot is an error: the log no longer has the entries that would be needed to start from an older one.
+//! A file is renamed to its final name once it is durable, so it is always complete. The two newest
+//! files are kept. A damaged snapshot is an error: the log no longer has the entries that would be
+//! needed to start from an older one.
 
 use std::fs;
 use std::io::{self, Read};
@@ -17,8 +18,8 @@ const HASH_SIZE: usize = 32;
 /// Number of snapshots to keep.
 const KEPT: usize = 2;
 
-/// Reads the newest snapshot. `None` if there is none yet. It must contain all entries up to `compacted`, which the
-/// log has deleted.
+/// Reads the newest snapshot. `None` if there is none yet. It must contain all entries up to
+/// `compacted`, which the log has deleted.
 pub(super) fn load(dir: &Path, compacted: u64) -> Result<Option<Vec<u8>>, LoadError> {
     let dir = dir.join(DIR);
     let failed = |path: &Path| {

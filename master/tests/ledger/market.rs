@@ -113,7 +113,8 @@ fn offers_follow_the_heartbeats_of_their_nodes_and_otherwise_need_few_blocks() {
     assert!(matches!(work(60, true), (1..=2, _)));
 }
 
-/// The operator reserves a container on its own node W1. Also returns the signature that ends the reservation.
+/// The operator reserves a container on its own node W1. Also returns the signature that ends the
+/// reservation.
 fn a_master_with_a_reservation() -> (Scenario, String) {
     let mut master = a_master_with_money();
     let image = a_file(b"an image");

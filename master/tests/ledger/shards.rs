@@ -15,7 +15,8 @@ fn work(time: u64) -> serde_json::Value {
     json!({"researcher":"operator","worker":"operator","time":time})
 }
 
-/// A master with a storage node and a limit of two rows per shard. One shard has three rows. The next nonce is 9.
+/// A master with a storage node and a limit of two rows per shard. One shard has three rows. The
+/// next nonce is 9.
 fn a_master_with_a_long_shard() -> Scenario {
     let mut master = with_money(a_master().limits(|limits| limits.shard_rows_max = 2));
     master.registers(STORAGE_PEER, &a_node(STORAGE, Role::Storage, 1));

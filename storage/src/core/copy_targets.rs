@@ -1,7 +1,8 @@
 //! Chooses the storage nodes for the copies of each file.
 //!
-//! The choice is computed from the ids of the file and the node, and from the node's weight (weighted rendezvous
-//! hashing). So each file has its own order of nodes, and adding or removing a node moves no other files.
+//! The choice is computed from the ids of the file and the node, and from the node's weight
+//! (weighted rendezvous hashing). So each file has its own order of nodes, and adding or removing a
+//! node moves no other files.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +33,8 @@ impl CopyTargets {
         }
     }
 
-    /// Applies a list of nodes from the masters. A node that has restarted counts as available again.
+    /// Applies a list of nodes from the masters. A node that has restarted counts as available
+    /// again.
     pub fn update(&mut self, listed: Vec<NodeRecord>, own: NodeId, copies: u32) {
         self.copies = copies as usize;
         let is_other = |node: &NodeRecord| {
@@ -50,8 +52,8 @@ impl CopyTargets {
         self.others = others;
     }
 
-    /// Chooses the next node for a copy of `file`, excluding those in `asked`. Prefers available nodes, then nodes that
-    /// are not draining, then nodes in a failure domain without a copy.
+    /// Chooses the next node for a copy of `file`, excluding those in `asked`. Prefers available
+    /// nodes, then nodes that are not draining, then nodes in a failure domain without a copy.
     pub fn next(&self, file: FileId, asked: &[NodeId]) -> Option<&NodeRecord> {
         fn domain(node: &NodeRecord) -> &String {
             &node.placement.failure_domain
@@ -90,7 +92,8 @@ impl CopyTargets {
     }
 }
 
-/// The nodes with the highest scores store the file. A node's chance of ranking first is proportional to its weight.
+/// The nodes with the highest scores store the file. A node's chance of ranking first is
+/// proportional to its weight.
 fn score(file: FileId, node: &NodeRecord) -> f64 {
     let hash = hash_bytes(&[file.0, node.node.0].concat());
     let (first, _) = hash.0.split_first_chunk().expect("a hash has 32 bytes");

@@ -20,8 +20,9 @@ pub struct Sealed {
 /// An operation for the disk threads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskOrder {
-    /// Begin an upload with this number, unless the store has a file with this hash. With `is_checked`, a stored copy
-    /// counts only after it has been checked. Only results of chunks (`is_result`) may use the reserved disk space.
+    /// Begin an upload with this number, unless the store has a file with this hash. With
+    /// `is_checked`, a stored copy counts only after it has been checked. Only results of chunks
+    /// (`is_result`) may use the reserved disk space.
     Begin {
         upload: u64,
         length: Option<u64>,
@@ -55,8 +56,9 @@ pub enum DiskOrder {
         files: Vec<FileId>,
         is_awaited: bool,
     },
-    /// Compare the stored files between `after` (exclusive) and `last` (inclusive) with the masters' list. `group`
-    /// identifies the group of masters. The first comparison binds the store to that group.
+    /// Compare the stored files between `after` (exclusive) and `last` (inclusive) with the
+    /// masters' list. `group` identifies the group of masters. The first comparison binds the store
+    /// to that group.
     Compare {
         group: u64,
         after: FileId,
@@ -86,24 +88,27 @@ pub enum DiskOutput {
     Aborted,
     /// The content was read. The shell holds the bytes.
     Read { file_length: u64 },
-    /// One bit per requested file (lowest bit first), set if the file is stored, and the files found to be damaged.
+    /// One bit per requested file (lowest bit first), set if the file is stored, and the files
+    /// found to be damaged.
     Had { bits: Vec<u8>, damaged: Vec<FileId> },
     /// The file was checked. If it was damaged, it has been removed from the store.
     Checked { is_right: bool },
-    /// The files that the other node now has. `is_unavailable` is true if that node did not answer or had no room.
+    /// The files that the other node now has. `is_unavailable` is true if that node did not answer
+    /// or had no room.
     Copied {
         files: Vec<Sealed>,
         is_unavailable: bool,
     },
-    /// Listed files that are not in the store, and stored files that are not listed. If there are many differences, the
-    /// lists are truncated, and the next comparison finds the rest.
+    /// Listed files that are not in the store, and stored files that are not listed. If there are
+    /// many differences, the lists are truncated, and the next comparison finds the rest.
     Compared {
         missing: Vec<FileId>,
         unlisted: Vec<FileId>,
     },
     /// The files are in the trash.
     Discarded,
-    /// Old files in the trash are deleted. `is_full` is true if the disk still has no room for new input files.
+    /// Old files in the trash are deleted. `is_full` is true if the disk still has no room for new
+    /// input files.
     TrashEmptied { is_full: bool },
     /// The file that was checked; nil if the end of the store was reached.
     Scrubbed {

@@ -1,13 +1,15 @@
-//! Leases: once a file has been reported to a peer as stored, it is protected from deletion for some time.
+//! Leases: once a file has been reported to a peer as stored, it is protected from deletion for
+//! some time.
 //!
-//! The peer may be about to record the file with the masters. Until it does, the masters consider the file
-//! unreferenced.
+//! The peer may be about to record the file with the masters. Until it does, the masters consider
+//! the file unreferenced.
 
 use std::collections::BTreeSet;
 
 use wire::{Duration, FileId, Instant};
 
-/// Beyond this number, one lease for all files replaces the individual ones. This limits memory to a few hundred MB.
+/// Beyond this number, one lease for all files replaces the individual ones. This limits memory to
+/// a few hundred MB.
 const LEASES_MAX: usize = 4_000_000;
 
 /// Leased files. Leases expire in two generations, so each lasts between one and two lease periods.

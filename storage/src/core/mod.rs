@@ -1,8 +1,8 @@
 //! The decisions of a storage node: uploads, reads, copies and deletions.
 //!
-//! File contents never pass through the core. The shell keeps the bytes, and the core sees only their length. Each disk
-//! operation (an order) has a ticket, which comes back with the result. A reply that depends on an order is sent only
-//! after the result has arrived.
+//! File contents never pass through the core. The shell keeps the bytes, and the core sees only
+//! their length. Each disk operation (an order) has a ticket, which comes back with the result. A
+//! reply that depends on an order is sent only after the result has arrived.
 
 #![warn(
     clippy::wildcard_enum_match_arm,
@@ -110,9 +110,9 @@ pub struct CoreConfig {
 /// An input of the core.
 #[derive(Clone, Debug)]
 pub enum Event<'a> {
-    /// The first frame of a message, and the length of the second one in bytes (0 = none). The shell drops the second
-    /// frame after this event, unless an action uses it. `key` is the key of an account or a worker, or zero for
-    /// other peers.
+    /// The first frame of a message, and the length of the second one in bytes (0 = none). The
+    /// shell drops the second frame after this event, unless an action uses it. `key` is the key of
+    /// an account or a worker, or zero for other peers.
     Received {
         from: PeerId,
         key: ClientKey,
@@ -124,7 +124,8 @@ pub enum Event<'a> {
         ticket: DiskTicket,
         result: DiskResult,
     },
-    /// The answer to `Action::Connect`: the id of the new connection, which may not be established yet.
+    /// The answer to `Action::Connect`: the id of the new connection, which may not be established
+    /// yet.
     Connecting {
         peer: PeerId,
         address: MasterAddress,
@@ -153,7 +154,8 @@ pub enum Action {
     Connect { address: MasterAddress },
     /// Close the connection to a master.
     Disconnect { peer: PeerId },
-    /// Accept connections from exactly the keys in `contacts`, and save `contacts` for the next start.
+    /// Accept connections from exactly the keys in `contacts`, and save `contacts` for the next
+    /// start.
     Remember { contacts: Contacts },
 }
 
@@ -515,7 +517,8 @@ impl Storage {
         });
     }
 
-    /// Checks the content of a file, unless a check is already pending. Returns false if too many checks are pending.
+    /// Checks the content of a file, unless a check is already pending. Returns false if too many
+    /// checks are pending.
     fn check_file(&mut self, file: FileId) -> bool {
         if self.checks.contains(&file) {
             return true;

@@ -7,8 +7,8 @@ use super::disk::{DiskError, DiskOrder, DiskOutput, DiskResult};
 use super::pending::PendingOrder;
 use super::{Action, Storage, busy, refusal};
 
-/// Time before a worker can have the same copy checked again. A thousand workers may get the same wrong bytes, and the
-/// fault may lie with one of them.
+/// Time before a worker can have the same copy checked again. A thousand workers may get the same
+/// wrong bytes, and the fault may lie with one of them.
 const WORKER_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Maximum number of files that are checked for workers within that time.
 const WORKER_CHECKS_MAX: usize = 4_096;
@@ -48,8 +48,8 @@ impl Storage {
         }
     }
 
-    /// Converts a disk error to a refusal for the peer. If the stored copy may have been modified, starts a check,
-    /// after which the peer can try again.
+    /// Converts a disk error to a refusal for the peer. If the stored copy may have been modified,
+    /// starts a check, after which the peer can try again.
     pub(super) fn refusal_of(&mut self, error: DiskError) -> ServeRefusal {
         match error {
             DiskError::Unchecked(file) => {
@@ -60,7 +60,8 @@ impl Storage {
         }
     }
 
-    /// Answers which of the listed files are stored. Files that the sender may not read are reported as missing.
+    /// Answers which of the listed files are stored. Files that the sender may not read are
+    /// reported as missing.
     pub(super) fn on_have_request(
         &mut self,
         from: PeerId,

@@ -1,7 +1,9 @@
-//! Checks which files an account or a worker may read. The masters decide, and their answers are cached for a short time.
+//! Checks which files an account or a worker may read. The masters decide, and their answers are
+//! cached for a short time.
 //!
-//! An account learns nothing about a file that it may not read, not even that it is stored. If it uploads the same
-//! content, it has to send all bytes. A worker may read the files that live jobs need.
+//! An account learns nothing about a file that it may not read, not even that it is stored. If it
+//! uploads the same content, it has to send all bytes. A worker may read the files that live jobs
+//! need.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,16 +14,19 @@ use super::{Action, Storage, busy};
 
 /// How long an answer stays in the cache.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
-/// The same for a worker. While no master leads, its answers do not expire, so that running programs go on reading.
+/// The same for a worker. While no master leads, its answers do not expire, so that running
+/// programs go on reading.
 const WORKER_ANSWER_TIME: Duration = Duration::from_secs(60);
 /// Maximum number of messages that wait for an answer from the masters.
 const WAITING_MAX: usize = 4_096;
-/// Maximum number of files in one request of an account. All must fit into one query to the masters.
+/// Maximum number of files in one request of an account. All must fit into one query to the
+/// masters.
 const FILES_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    /// Files that a key may read, and until when. Refusals are not cached: access may be gained at any time.
+    /// Files that a key may read, and until when. Refusals are not cached: access may be gained at
+    /// any time.
     allowed: BTreeMap<(ClientKey, FileId), Instant>,
     /// When expired answers are dropped next.
     sweep_at: Instant,
@@ -171,8 +176,8 @@ impl Storage {
         })
     }
 
-    /// Returns those files in a message that its sender may read. Returns `None` if the masters must be asked first;
-    /// the message is then queued, or refused with `busy`.
+    /// Returns those files in a message that its sender may read. Returns `None` if the masters
+    /// must be asked first; the message is then queued, or refused with `busy`.
     fn readable(
         &mut self,
         from: PeerId,

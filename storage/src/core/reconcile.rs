@@ -1,9 +1,9 @@
 //! Deletes unreferenced files, and reports missing and damaged ones.
 //!
-//! The leader sends its list of the files on this node page by page. A file that is marked as unreferenced, or that is
-//! not listed, is deleted unless it has a lease. The masters must agree first. While the deletion is pending, the file
-//! is not reported to any peer as stored. Files that are missing or damaged are reported as lost, so that they are
-//! copied again from other nodes.
+//! The leader sends its list of the files on this node page by page. A file that is marked as
+//! unreferenced, or that is not listed, is deleted unless it has a lease. The masters must agree
+//! first. While the deletion is pending, the file is not reported to any peer as stored. Files that
+//! are missing or damaged are reported as lost, so that they are copied again from other nodes.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,8 @@ use super::{DropRequest, Storage, Timer};
 
 /// Maximum number of files in one `drop_files`.
 const DROPPED_FILES_MAX: usize = 1_024;
-/// Lease period for files that a user has deleted. A peer usually records a file within this time of storing it.
+/// Lease period for files that a user has deleted. A peer usually records a file within this time
+/// of storing it.
 const SHORT_LEASE: Duration = Duration::from_secs(20);
 /// Time between cleanups of the trash.
 pub(super) const TRASH_INTERVAL: Duration = Duration::from_secs(60);
@@ -27,8 +28,8 @@ const SCRUB_RATE: u64 = 16 << 20;
 const SCRUB_PAUSE: Duration = Duration::from_secs(1);
 
 impl Storage {
-    /// Renews the leases of all files. Needed after a restart or an outage of the masters, when any file may have been
-    /// reported to a peer that has not yet been able to record it.
+    /// Renews the leases of all files. Needed after a restart or an outage of the masters, when any
+    /// file may have been reported to a peer that has not yet been able to record it.
     pub(super) fn renew_all_leases(&mut self) {
         self.reconciler
             .leases
@@ -38,8 +39,8 @@ impl Storage {
             .renew_all(self.config.limits.lease.min(SHORT_LEASE), self.now);
     }
 
-    /// Renews the lease of a file before it is reported to a peer as stored. Returns false if the file is being
-    /// deleted.
+    /// Renews the lease of a file before it is reported to a peer as stored. Returns false if the
+    /// file is being deleted.
     pub(super) fn renew_lease(&mut self, file: FileId) -> bool {
         if self
             .reconciler
@@ -165,7 +166,8 @@ impl Storage {
         self.ask_to_drop();
     }
 
-    /// Sends the current `drop_files`. It is repeated with every heartbeat until the masters answer.
+    /// Sends the current `drop_files`. It is repeated with every heartbeat until the masters
+    /// answer.
     pub(super) fn ask_to_drop(&mut self) {
         let (Some(to), Some(dropping)) = (self.leader(), &self.reconciler.dropping) else {
             return;
@@ -203,7 +205,8 @@ impl Storage {
         }
     }
 
-    /// Handles a refusal of `drop_files`. If it is final, the request is abandoned and the files are kept.
+    /// Handles a refusal of `drop_files`. If it is final, the request is abandoned and the files
+    /// are kept.
     pub(super) fn on_request_refused(&mut self, request: u64, code: ErrorCode) {
         let is_final = !matches!(
             code,

@@ -1,7 +1,8 @@
 //! Uploads, from `put_begin` to the receipts.
 //!
-//! Credit limits memory: each grant and acknowledgement states how many blocks the sender may have in flight, and the
-//! sum never exceeds the limits of this node. A repeated message is answered again, but has no further effect.
+//! Credit limits memory: each grant and acknowledgement states how many blocks the sender may have
+//! in flight, and the sum never exceeds the limits of this node. A repeated message is answered
+//! again, but has no further effect.
 
 use content::ServeRefusal;
 use wire::limit::BLOCK_SIZE;
@@ -23,7 +24,8 @@ const DELETING: &str = "the stored copy is being deleted";
 const COMMITTING: &str = "the commit is in progress";
 
 impl Storage {
-    /// `may_read` is true if the sender may learn that this file is stored. Otherwise it has to send all bytes.
+    /// `may_read` is true if the sender may learn that this file is stored. Otherwise it has to
+    /// send all bytes.
     pub(super) fn on_put_begin(
         &mut self,
         from: PeerId,
@@ -42,7 +44,8 @@ impl Storage {
                 upload.peer = from;
             }
             return match (upload.state, is_same) {
-                // The grant follows when the disk is ready. Until then, `busy` shows that this node is alive.
+                // The grant follows when the disk is ready. Until then, `busy` shows that this node
+                // is alive.
                 (UploadState::Beginning, true) => Err(busy("disk space is being reserved")),
                 (UploadState::Checking { .. }, true) => {
                     Err(busy("the stored copy is being checked"))
@@ -52,7 +55,8 @@ impl Storage {
                     self.grant(key, request);
                     Ok(())
                 }
-                // A sender that has restarted numbers its uploads from the beginning, so the old upload is abandoned.
+                // A sender that has restarted numbers its uploads from the beginning, so the old
+                // upload is abandoned.
                 (UploadState::Open, false) => {
                     self.abort_upload(key);
                     self.on_put_begin(from, account, sender, begin, may_read)
@@ -317,7 +321,8 @@ impl Storage {
                     upload.state = UploadState::Committing;
                     upload.number
                 }
-                // The reply follows when the disk is done. Until then, `busy` shows that this node is alive.
+                // The reply follows when the disk is done. Until then, `busy` shows that this node
+                // is alive.
                 UploadState::Committing => return Err(busy(COMMITTING)),
                 UploadState::Beginning | UploadState::Checking { .. } => {
                     return Err(busy("the upload has not begun yet"));
@@ -333,8 +338,8 @@ impl Storage {
                 "no such upload: send the file again",
             ));
         } else {
-            // The file may be stored already, for example if its receipts were lost. The disk finds no upload with the
-            // new number, and looks for the file.
+            // The file may be stored already, for example if its receipts were lost. The disk finds
+            // no upload with the new number, and looks for the file.
             self.uploads.next_number()
         };
 
@@ -357,8 +362,8 @@ impl Storage {
         Ok(())
     }
 
-    /// Redirects the reply to a pending commit of this upload to `to`. Returns false if no commit is waiting for the
-    /// disk or for copies.
+    /// Redirects the reply to a pending commit of this upload to `to`. Returns false if no commit
+    /// is waiting for the disk or for copies.
     fn redirect_commit(&mut self, key: UploadKey, to: PeerId) -> bool {
         for order in self.pending.values_mut() {
             let (pending, peer) = if let PendingOrder::Commit { key, to, .. } = order {
@@ -478,7 +483,8 @@ impl Storage {
         self.send(to, &fixed, &[]);
     }
 
-    /// Blocks after `contiguous` that one upload may have in flight: an equal share of the limit, but at least one.
+    /// Blocks after `contiguous` that one upload may have in flight: an equal share of the limit,
+    /// but at least one.
     fn credit(&self) -> u32 {
         let limits = &self.config.limits;
         let share = limits.blocks_in_flight_max / (self.uploads.open.len().max(1) as u32);

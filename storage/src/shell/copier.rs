@@ -12,10 +12,11 @@ use crate::core::{DiskOutput, Sealed};
 
 /// A copy fails after this long without progress.
 const COPY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The other node sends no messages while it verifies and syncs a file, so the timeout grows with the file size: one
-/// second per this many bytes.
+/// The other node sends no messages while it verifies and syncs a file, so the timeout grows with
+/// the file size: one second per this many bytes.
 const BYTES_PER_SECOND: u64 = 128 << 20;
-/// Copying a list of files stops after this time, so that the copies made so far can be reported to the masters.
+/// Copying a list of files stops after this time, so that the copies made so far can be reported to
+/// the masters.
 const LIST_TIME: Duration = Duration::from_secs(2);
 
 /// The state of one thread.
@@ -41,8 +42,8 @@ impl Copier {
         }
     }
 
-    /// Copies files to the node `to` for up to `LIST_TIME`. Returns at once if a client is waiting and that node has
-    /// failed recently.
+    /// Copies files to the node `to` for up to `LIST_TIME`. Returns at once if a client is waiting
+    /// and that node has failed recently.
     pub(super) fn copy(
         &mut self,
         to: &NodeRecord,

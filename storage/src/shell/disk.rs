@@ -1,10 +1,10 @@
 //! The disk threads: they perform the core's orders and return the results.
 //!
-//! There are several, so that reads do not wait for an fsync, and nothing waits until a large file is checked or
-//! copied:
+//! There are several, so that reads do not wait for an fsync, and nothing waits until a large file
+//! is checked or copied:
 //!
-//! - one thread makes all changes to the store, in order. It takes the queued orders as one batch, so that
-//!   the commits among them share their fsyncs.
+//! - one thread makes all changes to the store, in order. It takes the queued orders as one batch,
+//!   so that the commits among them share their fsyncs.
 //! - one thread reads,
 //! - one thread checks whole files,
 //! - several threads copy files to other nodes.
@@ -30,7 +30,8 @@ const FINISHED_MAX: usize = 256;
 /// Maximum number of missing files, and of unlisted files, that one comparison returns.
 const COMPARED_MAX: usize = 1_024;
 
-/// Threads for copies that clients wait for. The other node combines the fsyncs of files that arrive together.
+/// Threads for copies that clients wait for. The other node combines the fsyncs of files that
+/// arrive together.
 const COPIERS: usize = 4;
 
 /// An order with the bytes to write.
@@ -142,8 +143,8 @@ impl StoreThreads {
         self.finished.try_recv().ok()
     }
 
-    /// Waits until the writing and the reading thread have finished their current order. Checks and copies can safely
-    /// be interrupted, because they do not change the store until they finish.
+    /// Waits until the writing and the reading thread have finished their current order. Checks and
+    /// copies can safely be interrupted, because they do not change the store until they finish.
     pub(super) fn close(self) {
         let Self {
             writer,
@@ -182,7 +183,8 @@ fn read(store: &Store, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrder
     }
 }
 
-/// Performs orders until the channel closes. Commits are performed together, after the other orders of the same batch.
+/// Performs orders until the channel closes. Commits are performed together, after the other orders
+/// of the same batch.
 fn write(store: &Store, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrder>) {
     while let Ok(first) = jobs.recv() {
         let mut commits: Vec<(DiskTicket, Commit)> = Vec::new();
@@ -398,7 +400,8 @@ fn is_right(store: &Store, file: FileId) -> bool {
             tracing::error!(%file, "cannot read a file: input/output error");
             store.trash(file).is_err()
         }
-        // The file is being written to, or memory or descriptors are exhausted. The content may still be right.
+        // The file is being written to, or memory or descriptors are exhausted. The content may
+        // still be right.
         Err(StoreError::Unchecked(_) | StoreError::Io(_)) => true,
         Err(error) => {
             tracing::warn!(%file, %error, "found a damaged file");
@@ -436,7 +439,8 @@ fn compare(
     DiskOutput::Compared { missing, unlisted }
 }
 
-/// Looks for a stored copy of the content. If there is one, returns the result for `DiskOrder::Begin`.
+/// Looks for a stored copy of the content. If there is one, returns the result for
+/// `DiskOrder::Begin`.
 fn find_copy(store: &Store, hash: Hash, is_checked: bool) -> Option<DiskResult> {
     let file = FileId::of(hash);
     match store.sealed(file) {
@@ -456,8 +460,8 @@ fn find_copy(store: &Store, hash: Hash, is_checked: bool) -> Option<DiskResult> 
 }
 
 fn begin(store: &Store, upload: u64, length: Option<u64>, is_result: bool) -> DiskResult {
-    // When storage nodes run out of space, workers start no chunks and masters record no files. So the last free space
-    // is reserved for the results of running chunks.
+    // When storage nodes run out of space, workers start no chunks and masters record no files. So
+    // the last free space is reserved for the results of running chunks.
     let needed = node::disk::STORAGE_FREE_BYTES_MIN.saturating_add(length.unwrap_or(0));
     let mut free = node::disk::free_bytes(store.dir());
     if free < needed {

@@ -1,4 +1,5 @@
-//! The metrics of a storage node. The traffic metrics of `put_block` and `file_response` count the bytes of files.
+//! The metrics of a storage node. The traffic metrics of `put_block` and `file_response` count the
+//! bytes of files.
 
 use content::Store;
 use node::Metrics;

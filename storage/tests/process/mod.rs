@@ -157,7 +157,8 @@ impl Site {
     }
 }
 
-/// The length of the written part of a staged file. The space for the rest is reserved and reads as a hole.
+/// The length of the written part of a staged file. The space for the rest is reserved and reads as
+/// a hole.
 fn written(path: &Path) -> u64 {
     let Ok(file) = std::fs::File::open(path) else {
         return 0;

@@ -1,4 +1,5 @@
-//! Scenarios for one storage node: the test plays its peers and its disk, and compares the actions as text.
+//! Scenarios for one storage node: the test plays its peers and its disk, and compares the actions
+//! as text.
 
 use content::{ServeRefusal, hash_bytes};
 use storage::{

@@ -7,7 +7,8 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use crate::support::{Dev, Http, SOON, signal};
 
-/// The limit on open files that the test sets for the gateway. It then connects more silent clients than this.
+/// The limit on open files that the test sets for the gateway. It then connects more silent clients
+/// than this.
 const FILES_MAX: u64 = 200;
 const SILENT: usize = 250;
 
@@ -34,7 +35,8 @@ fn response_to_a_large_body(http: &Http, line: &str, token: &str) -> String {
         http.address
     );
     stream.write_all(head.as_bytes()).expect("sent");
-    // This exceeds the limit for any body except a file. The gateway may close the connection during the write.
+    // This exceeds the limit for any body except a file. The gateway may close the connection
+    // during the write.
     let _ = stream.write_all(&[b' '; 2 << 20]);
     let mut answer = [0; 12];
     stream.set_read_timeout(Some(SOON)).expect("set");

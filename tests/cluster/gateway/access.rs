@@ -200,8 +200,8 @@ fn requests_without_a_token_or_from_another_origin_are_refused() {
     );
     assert_eq!(with("GET", "/openapi.json", &[]).status, 401);
 
-    // A browser sends a cookie with every request, even from other pages and to other ports of this machine. So the
-    // cookie alone allows only reading.
+    // A browser sends a cookie with every request, even from other pages and to other ports of this
+    // machine. So the cookie alone allows only reading.
     let begun = with("POST", "/session", &[("authorization", &bearer)]);
     let cookie = begun
         .head

@@ -86,7 +86,8 @@ fn a_worker_has_no_rights_of_an_operator() {
     assert_eq!(refusal, Some(wire::ErrorCode::NotAllowed));
 }
 
-/// Asks a storage node for a file, as the node whose certificate is in `dir`. Returns the code of its refusal.
+/// Asks a storage node for a file, as the node whose certificate is in `dir`. Returns the code of
+/// its refusal.
 fn request_file(
     dir: &Path,
     storage: &wire::record::NodeRecord,

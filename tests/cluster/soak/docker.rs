@@ -1,5 +1,5 @@
-//! Containers that a Docker Engine runs for a worker: programs see and do the same as with crun, and no container is
-//! left over, whichever process is killed.
+//! Containers that a Docker Engine runs for a worker: programs see and do the same as with crun,
+//! and no container is left over, whichever process is killed.
 //!
 //! The engine is started here. That needs dockerd, busybox and root.
 
@@ -73,7 +73,8 @@ impl Engine {
         let _ = self.daemon.wait();
     }
 
-    /// Restarts the engine after it was killed. Like a service manager, this first kills the old engine's containerd.
+    /// Restarts the engine after it was killed. Like a service manager, this first kills the old
+    /// engine's containerd.
     fn restart(&mut self) {
         let note = self.socket.with_file_name("exec/containerd/containerd.pid");
         let pid = fs::read_to_string(&note).expect("it had one");
@@ -109,8 +110,8 @@ impl Engine {
         listed.lines().map(str::to_owned).collect()
     }
 
-    /// Returns the pids of the slot process that runs a container on this engine, and of its child, which represents
-    /// the container.
+    /// Returns the pids of the slot process that runs a container on this engine, and of its child,
+    /// which represents the container.
     fn slot_and_container(&self) -> (libc::pid_t, libc::pid_t) {
         let socket = self.socket.to_str().expect("text");
         let find = || {
@@ -155,7 +156,8 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
     use_docker(&dev, "worker1", &engine.socket);
     expect_images_run(&dev, "docker");
 
-    // Files written to the image's own directories stay inside the engine, so they cannot be outputs.
+    // Files written to the image's own directories stay inside the engine, so they cannot be
+    // outputs.
     let lost = dev.zg(&[
         "run",
         "--image",
@@ -200,8 +202,8 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
     dev.zg(&["job", "cancel", &job]).expect_success();
     engine.expect_containers(0);
 
-    // The engine dies while its container keeps running. The chunk fails, but its output so far is kept. The slot is
-    // free once both the engine and the container are gone.
+    // The engine dies while its container keeps running. The chunk fails, but its output so far is
+    // kept. The slot is free once both the engine and the container are gone.
     let job = submit();
     dev.wait_until("the container writes", || {
         dev.zg(&["job", "logs", &job]).text().contains("begun")
@@ -224,8 +226,8 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
     dev.expect_finished(&early);
     engine.expect_containers(0);
 
-    // Worker, slot and container process die at once. The worker removes the container when it is back, and runs the
-    // chunk again.
+    // Worker, slot and container process die at once. The worker removes the container when it is
+    // back, and runs the chunk again.
     submit();
     engine.expect_containers(1);
     let began = engine.docker(&["ps", "--quiet", "--no-trunc"]);

@@ -153,7 +153,8 @@ fn utf8(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// schemathesis generates requests from the OpenAPI document, and checks the responses against the document.
+/// schemathesis generates requests from the OpenAPI document, and checks the responses against the
+/// document.
 #[test]
 #[ignore = "soak"]
 fn the_api_matches_its_openapi_document() {

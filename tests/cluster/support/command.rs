@@ -42,7 +42,8 @@ impl CommandOutput {
     }
 }
 
-/// Returns a `zg` command that finds neither a cluster nor the settings of the person who runs the tests.
+/// Returns a `zg` command that finds neither a cluster nor the settings of the person who runs the
+/// tests.
 pub fn zg(arguments: &[&str]) -> Command {
     let mut command = Command::new(ZG);
     command

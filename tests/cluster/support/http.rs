@@ -83,13 +83,15 @@ impl Http {
         }
     }
 
-    /// Finds the gateway's pid in `/proc`. The gateway is not a node of the cluster, so no command lists it.
+    /// Finds the gateway's pid in `/proc`. The gateway is not a node of the cluster, so no command
+    /// lists it.
     pub fn process(dev: &Dev) -> libc::pid_t {
         let settings = dev.cluster.join("gateway1/settings.toml");
         until(|| Some(processes_of(&settings).first()?.0)).expect("there is a gateway")
     }
 
-    /// Sends an HTTP/1.0 request, and reads until the connection closes. Status 0 means that there was no response.
+    /// Sends an HTTP/1.0 request, and reads until the connection closes. Status 0 means that there
+    /// was no response.
     pub fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Reply {
         let mut head = format!(
             "{method} {path} HTTP/1.0\r\ncontent-length: {}\r\n",

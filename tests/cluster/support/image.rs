@@ -11,8 +11,9 @@ const PROGRAMS: &[&str] = &[
     "awk", "cat", "echo", "env", "grep", "id", "ls", "pwd", "sh", "sleep", "touch", "true", "wc",
 ];
 
-/// Builds the image `NAME.tar` from busybox and the files in `NAME/root`, in the format of `docker save`. `layer` holds
-/// further arguments for the `tar` command that packs the image's only layer.
+/// Builds the image `NAME.tar` from busybox and the files in `NAME/root`, in the format of
+/// `docker save`. `layer` holds further arguments for the `tar` command that packs the image's only
+/// layer.
 pub fn an_image(folder: &Path, name: &str, settings: &str, layer: &[&str]) -> PathBuf {
     let folder = folder.join(name);
     let programs = folder.join("root/bin");

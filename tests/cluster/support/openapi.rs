@@ -1,5 +1,5 @@
-//! Checks responses against the OpenAPI document. Unlike a JSON Schema validator, this also refuses fields that the
-//! document does not describe.
+//! Checks responses against the OpenAPI document. Unlike a JSON Schema validator, this also refuses
+//! fields that the document does not describe.
 
 use serde_json::Value;
 

@@ -7,7 +7,8 @@ use super::command::{CommandOutput, path_with_zg, role_command, run, zg};
 use super::dev::Dev;
 use super::processes::Process;
 
-/// Runs a command line in bash, in a directory that initially holds only `fa/a.fa`, `fa/b.fa` and `fa/c.fa`.
+/// Runs a command line in bash, in a directory that initially holds only `fa/a.fa`, `fa/b.fa` and
+/// `fa/c.fa`.
 pub fn typed(dev: &Dev, line: &str) -> CommandOutput {
     let directory = dev.folder().join("typed");
     if !directory.exists() {
@@ -33,8 +34,8 @@ pub fn typed(dev: &Dev, line: &str) -> CommandOutput {
     run(&mut shell)
 }
 
-/// Runs a line of a shell. `by NAME ARGUMENTS` runs `zg` with the login in the directory NAME, and `add NAME` makes one
-/// for a new person with 10 ZIG.
+/// Runs a line of a shell. `by NAME ARGUMENTS` runs `zg` with the login in the directory NAME, and
+/// `add NAME` makes one for a new person with 10 ZIG.
 pub fn shell(dev: &Dev, line: &str) -> CommandOutput {
     let functions = r#"by() { zg --cluster "$@"; }
         add() { zg user add $1; by $1 login $1.invitation; rm $1.invitation; zg ledger account issue $1 '10 ZIG'; } >&2"#;
@@ -48,7 +49,8 @@ pub fn balance(dev: &Dev, account: &str) -> String {
         .into()
 }
 
-/// Starts a worker that `owner` invites, and that has the name `OWNER-pc`. It ends when the result is dropped.
+/// Starts a worker that `owner` invites, and that has the name `OWNER-pc`. It ends when the result
+/// is dropped.
 pub fn worker_of(dev: &Dev, owner: &str) -> Process {
     let invitation = format!("{owner}.worker");
     shell(

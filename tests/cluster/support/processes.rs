@@ -1,4 +1,5 @@
-//! Finds processes by their environment or arguments, signals them, and starts nodes without `zg dev`.
+//! Finds processes by their environment or arguments, signals them, and starts nodes without
+//! `zg dev`.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -62,8 +63,8 @@ impl Mark {
         &self.0
     }
 
-    /// Lists the processes with the variable in their environment. `zg` is not among them: it only has it as an
-    /// argument.
+    /// Lists the processes with the variable in their environment. `zg` is not among them: it only
+    /// has it as an argument.
     pub fn processes(&self) -> Vec<libc::pid_t> {
         // A process that exits during the check does not count.
         let has_it = |pid: &libc::pid_t| {

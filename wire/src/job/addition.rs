@@ -1,4 +1,5 @@
-//! What the masters add to a job. It is a second record beside the spec, which stays as its owner sent it.
+//! What the masters add to a job. It is a second record beside the spec, which stays as its owner
+//! sent it.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +46,8 @@ pub struct JobCopy {
     /// The account whose node runs the copy under an agreement.
     #[bilrost(4)]
     pub seller: Option<AccountId>,
-    /// The dependencies that were still open when the copy was made. The jobs of others may have been deleted.
+    /// The dependencies that were still open when the copy was made. The jobs of others may have
+    /// been deleted.
     #[bilrost(5)]
     pub after: Vec<Dependency>,
     /// True for a check of an agreement. It has no original, and the ledger compares the outputs.
@@ -53,8 +55,8 @@ pub struct JobCopy {
     pub is_check: bool,
 }
 
-/// A container that is reserved in the ledger. It is restarted whenever it fails, and its resources stay reserved on
-/// the node in between.
+/// A container that is reserved in the ledger. It is restarted whenever it fails, and its resources
+/// stay reserved on the node in between.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct Service {
     /// The reservation in the ledger, and its workload.
@@ -75,7 +77,8 @@ pub struct Service {
     pub secrets: BTreeMap<String, String>,
 }
 
-/// A directory of limited size that the containers of a reservation share on a node. It persists when they exit.
+/// A directory of limited size that the containers of a reservation share on a node. It persists
+/// when they exit.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct Volume {
     /// The volume's workload number in the reservation.

@@ -1,7 +1,7 @@
 //! `--cache`: a chunk whose work was done before takes the earlier result.
 //!
-//! There is no global index. A job names a few earlier jobs, and each result of a cached job has the key of its work.
-//! See `doc/decisions/0023-reusing-results.md`.
+//! There is no global index. A job names a few earlier jobs, and each result of a cached job has
+//! the key of its work. See `doc/decisions/0023-reusing-results.md`.
 
 use super::JobSpec;
 use crate::{Hash, JobId};
@@ -12,11 +12,12 @@ pub const EARLIER_JOBS_MAX: usize = 3;
 /// The settings of a job that reuses results, and whose results can be reused.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct JobCache {
-    /// Cached jobs of the same owner. If several have a key, the first one counts. They cannot be deleted before this
-    /// job has ended.
+    /// Cached jobs of the same owner. If several have a key, the first one counts. They cannot be
+    /// deleted before this job has ended.
     #[bilrost(tag(1), encoding(packed))]
     pub earlier: Vec<JobId>,
-    /// True if the owner has chosen `earlier`, and false if they are the newest jobs with the same name or command.
+    /// True if the owner has chosen `earlier`, and false if they are the newest jobs with the same
+    /// name or command.
     #[bilrost(2)]
     pub is_chosen: bool,
 }
@@ -40,7 +41,8 @@ pub struct CacheMark {
 }
 
 impl JobSpec {
-    /// False if programs do not learn the number of their chunk, so that a row keeps its key when other rows are added.
+    /// False if programs do not learn the number of their chunk, so that a row keeps its key when
+    /// other rows are added.
     pub fn shows_chunk_numbers(&self) -> bool {
         self.cache.is_none() || self.table.is_empty()
     }

@@ -1,4 +1,5 @@
-//! Decides whether a job may run on a worker, and if not, why. Every role asks `JobDemand::misfits`.
+//! Decides whether a job may run on a worker, and if not, why. Every role asks
+//! `JobDemand::misfits`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,8 @@ use crate::{AccountId, Duration, NodeId, Resources, WallTime};
 /// Follows `JobDemand::refusal` when a new job is refused.
 pub const WAIT_HINT: &str = "; to wait for one, use --wait-for-workers";
 
-/// What each chunk of a job needs from a worker. Many jobs have the same shape. Shapes are ordered by their CPUs first.
+/// What each chunk of a job needs from a worker. Many jobs have the same shape. Shapes are ordered
+/// by their CPUs first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct JobShape {
     /// Thousandths of a CPU.
@@ -24,11 +26,13 @@ pub struct JobShape {
     pub grace: Duration,
     /// The only nodes that may run the job; `None` = all that serve its owner.
     pub placement: Option<BTreeSet<NodeId>>,
-    /// The nodes of other accounts among them, each with the thousandths of CPUs that the job's project may hold there.
+    /// The nodes of other accounts among them, each with the thousandths of CPUs that the job's
+    /// project may hold there.
     pub admitted: BTreeMap<NodeId, u64>,
 }
 
-/// What workers of the same build have in common: everything but name and end. Kinds are ordered by account first.
+/// What workers of the same build have in common: everything but name and end. Kinds are ordered by
+/// account first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct WorkerKind {
     /// The only account whose jobs they run; `None` = all.
@@ -100,8 +104,9 @@ impl JobShape {
         }
     }
 
-    /// The thousandths of CPUs that a paid chunk counts as on a worker of this kind. If it reserves a larger part of the
-    /// memory than of the CPUs, it keeps that part of the CPUs from other work.
+    /// The thousandths of CPUs that a paid chunk counts as on a worker of this kind. If it reserves
+    /// a larger part of the memory than of the CPUs, it keeps that part of the CPUs from other
+    /// work.
     pub fn billed_cpus_on(&self, kind: &WorkerKind) -> u64 {
         let Resources {
             cpus_milli, memory, ..
@@ -187,7 +192,8 @@ impl NodeRecord {
 }
 
 impl<'a> JobDemand<'a> {
-    /// All reasons why the job may not run on this worker. If there is none, a chunk can start once it has room.
+    /// All reasons why the job may not run on this worker. If there is none, a chunk can start once
+    /// it has room.
     pub fn misfits(&self, worker: WorkerFacts<'a>) -> impl Iterator<Item = Misfit> + use<'a> {
         let Requirements {
             nodes,
@@ -280,7 +286,8 @@ impl<'a> JobDemand<'a> {
         fixed.chain(named).chain(labels)
     }
 
-    /// Explains why the job may run on none of `workers`. `None` if it may run on one, or if none serves its owner.
+    /// Explains why the job may run on none of `workers`. `None` if it may run on one, or if none
+    /// serves its owner.
     pub fn refusal(&self, workers: impl IntoIterator<Item = WorkerFacts<'a>>) -> Option<String> {
         let mut judged = Vec::new();
         for worker in workers {

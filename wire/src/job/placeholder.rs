@@ -1,7 +1,9 @@
-//! Substitutions that are made for each chunk, all in one pass, so that a value is never searched again.
+//! Substitutions that are made for each chunk, all in one pass, so that a value is never searched
+//! again.
 //!
-//! `{lr}` is replaced only if the job has such a column, so every other brace reaches the program as it was typed.
-//! Paths on the worker's machine and the variables of `--chunk-env` may also contain placeholders such as `%{CHUNK}`.
+//! `{lr}` is replaced only if the job has such a column, so every other brace reaches the program
+//! as it was typed. Paths on the worker's machine and the variables of `--chunk-env` may also
+//! contain placeholders such as `%{CHUNK}`.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -183,8 +185,8 @@ impl ChunkValues<'_> {
 
     /// The script of `--shell`. Each value becomes one word, or a part of one.
     pub fn script(&self, text: &[u8]) -> Vec<u8> {
-        // Without quotes, a value could continue the name of a variable or of a user. Digits before a redirection would
-        // be the number of a descriptor.
+        // Without quotes, a value could continue the name of a variable or of a user. Digits before
+        // a redirection would be the number of a descriptor.
         let has_names = text.contains(&b'$') || text.contains(&b'~');
         self.escaped(text, |value, rest| {
             shell_word(value, has_names || matches!(rest, [b'<' | b'>' | b'=', ..]))
@@ -199,7 +201,8 @@ impl ChunkValues<'_> {
         filled.unwrap_or_else(|never| match never {})
     }
 
-    /// A path on the worker's machine, or the value of a variable. These have placeholders, but no text of `-I`.
+    /// A path on the worker's machine, or the value of a variable. These have placeholders, but no
+    /// text of `-I`.
     pub fn with_placeholders(&self, text: &[u8]) -> Result<Vec<u8>, PlaceholderError> {
         let values = Self {
             replace: None,

@@ -1,4 +1,5 @@
-//! Where the files of a job appear, so that a command finds them at the paths that they have on the user's machine.
+//! Where the files of a job appear, so that a command finds them at the paths that they have on the
+//! user's machine.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -27,8 +28,8 @@ const SYSTEM_DIRECTORIES: [&str; 9] = [
 /// Directories that cannot be covered, although those below them can.
 const SHARED_DIRECTORIES: [&str; 6] = ["/", "/tmp", "/var", "/var/tmp", "/opt", "/run"];
 
-/// The paths of the user's machine that a job brings along. Empty for a job that runs in `WORK_DIRECTORY` with the
-/// worker's software.
+/// The paths of the user's machine that a job brings along. Empty for a job that runs in
+/// `WORK_DIRECTORY` with the worker's software.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Project {
     /// The absolute path at which the working directory appears in a sandbox.
@@ -39,7 +40,8 @@ pub struct Project {
     /// The files that each chunk gets from `CHUNK_FILES_PATH`.
     #[bilrost(3)]
     pub chunk_inputs: Vec<ChunkInput>,
-    /// The file to run, instead of looking up the first argument. A relative path is among the inputs.
+    /// The file to run, instead of looking up the first argument. A relative path is among the
+    /// inputs.
     #[bilrost(tag(4), encoding(plainbytes))]
     pub program: Option<Vec<u8>>,
     /// The processor that the software was built for, such as `x86_64`; `None` = any.
@@ -48,7 +50,8 @@ pub struct Project {
     /// The interpreters of the system that the software needs.
     #[bilrost(6)]
     pub interpreters: Vec<SystemPython>,
-    /// Columns with the paths at which each chunk gets an object from outside the cluster. See `object_columns`.
+    /// Columns with the paths at which each chunk gets an object from outside the cluster. See
+    /// `object_columns`.
     #[bilrost(7)]
     pub object_columns: Vec<String>,
 }
@@ -131,7 +134,8 @@ impl JobMount {
 }
 
 impl Project {
-    /// Finds the place of a path without looking at any file. `submit_dir` is the directory in which it was typed.
+    /// Finds the place of a path without looking at any file. `submit_dir` is the directory in
+    /// which it was typed.
     pub fn locate(&self, submit_dir: &Path, path: &Path) -> FilePlace {
         let mut absolute = PathBuf::from("/");
         for component in submit_dir.join(path).components() {

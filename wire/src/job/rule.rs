@@ -444,7 +444,8 @@ fn check_distinct_paths(mut paths: Vec<&[u8]>) -> Result<(), SpecError> {
             .cmp(b.split(|byte| *byte == b'/'))
     });
 
-    // Sorted by components, a path is next to the paths below it. A file and a directory cannot have the same path.
+    // Sorted by components, a path is next to the paths below it. A file and a directory cannot
+    // have the same path.
     for pair in paths.windows(2) {
         // One mount may lie in another, as a venv does in its editable package.
         let is_mount = pair[0]

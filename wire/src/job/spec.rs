@@ -34,8 +34,8 @@ pub struct JobSpec {
     /// `None` = the job is unpaid.
     #[bilrost(11)]
     pub payment: Option<JobPayment>,
-    /// Number of copies, at least 2, that run on nodes of different owners, so that their outputs can be compared.
-    /// `None` = the job runs itself.
+    /// Number of copies, at least 2, that run on nodes of different owners, so that their outputs
+    /// can be compared. `None` = the job runs itself.
     #[bilrost(12)]
     pub redundancy: Option<u32>,
     #[bilrost(13)]
@@ -137,7 +137,8 @@ impl JobSpec {
             .position(|input| input.path == path)
     }
 
-    /// The option that keeps the job off the workers of other accounts, which show it neither their files nor a network.
+    /// The option that keeps the job off the workers of other accounts, which show it neither their
+    /// files nor a network.
     pub fn needs_own_workers(&self) -> Option<&'static str> {
         let HostAccess {
             cwd,
@@ -168,7 +169,8 @@ impl JobSpec {
             .map(|(option, _)| option)
     }
 
-    /// True if the job asks for more access to the worker's file system than the default sandbox gives.
+    /// True if the job asks for more access to the worker's file system than the default sandbox
+    /// gives.
     pub fn uses_machine(&self) -> bool {
         self.host != HostAccess::default()
     }
@@ -186,7 +188,8 @@ pub type Variables = BTreeMap<Vec<u8>, Vec<u8>>;
 /// The program of a job, and what it is started with.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Invocation {
-    /// The name of the program, then its arguments. The program is looked up on the worker unless it is in the body.
+    /// The name of the program, then its arguments. The program is looked up on the worker unless
+    /// it is in the body.
     #[bilrost(tag(1), encoding(plainbytes))]
     pub arguments: Vec<Vec<u8>>,
     /// Variables added to the base environment of the worker.
@@ -195,7 +198,8 @@ pub struct Invocation {
     /// Further variables, whose values may contain columns, and placeholders such as `%{CHUNK}`.
     #[bilrost(tag(3), encoding(map<plainbytes, plainbytes>))]
     pub chunk_environment: Variables,
-    /// Pattern to replace in the arguments. It is replaced by the chunk's line or file, or else by its number.
+    /// Pattern to replace in the arguments. It is replaced by the chunk's line or file, or else by
+    /// its number.
     #[bilrost(tag(4), encoding(plainbytes))]
     pub replace: Option<Vec<u8>>,
     /// Directory in which `zg submit` was called.
@@ -268,8 +272,8 @@ pub struct Input {
     /// The piece of the file to use, as `(offset, length)`; `None` = the whole file.
     #[bilrost(3)]
     pub piece: Option<(u64, u64)>,
-    /// Relative path under `$ZG_INPUT_DIR`. A tree with an empty path is that directory itself; any other input
-    /// replaces what this tree has at its path.
+    /// Relative path under `$ZG_INPUT_DIR`. A tree with an empty path is that directory itself; any
+    /// other input replaces what this tree has at its path.
     #[bilrost(tag(4), encoding(plainbytes))]
     pub path: Vec<u8>,
     #[bilrost(5)]
@@ -277,17 +281,18 @@ pub struct Input {
     /// The file is a tree. The program finds its contents under `path`.
     #[bilrost(6)]
     pub is_tree: bool,
-    /// Modification time of a file in nanoseconds since 1970. `None` = just after that of all other inputs, so that
-    /// `make` never takes an old result for up to date.
+    /// Modification time of a file in nanoseconds since 1970. `None` = just after that of all other
+    /// inputs, so that `make` never takes an old result for up to date.
     #[bilrost(7)]
     pub modified_ns: Option<u64>,
-    /// For a tree, the total length of the stored files that it lists, in bytes; `None` = unknown. It only guides the
-    /// choice of workers, and is not verified.
+    /// For a tree, the total length of the stored files that it lists, in bytes; `None` = unknown.
+    /// It only guides the choice of workers, and is not verified.
     #[bilrost(8)]
     pub parts_length: Option<u64>,
 }
 
-/// An input that consists of another job's results. The results only have to exist once a chunk that uses them starts.
+/// An input that consists of another job's results. The results only have to exist once a chunk
+/// that uses them starts.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ResultInput {
     #[bilrost(1)]
@@ -312,14 +317,16 @@ pub struct JobOutputs {
     /// Patterns of `--output`. Each must match at least one file in the working directory.
     #[bilrost(tag(1), encoding(plainbytes))]
     pub patterns: Vec<Vec<u8>>,
-    /// Interval at which the output directory of running programs is saved, in milliseconds; `None` = never.
+    /// Interval at which the output directory of running programs is saved, in milliseconds;
+    /// `None` = never.
     #[bilrost(2)]
     pub save_every_ms: Option<u64>,
     #[bilrost(3)]
     pub keep: Keep,
 }
 
-/// The parts of the worker's machine that a job uses beyond its sandbox. Paths may contain placeholders.
+/// The parts of the worker's machine that a job uses beyond its sandbox. Paths may contain
+/// placeholders.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct HostAccess {
     /// Working directory; `None` = a private directory for each run.
@@ -388,8 +395,8 @@ pub struct Requirements {
     /// Amounts from the pools of the worker or of the cluster.
     #[bilrost(2)]
     pub named: NamedAmounts,
-    /// Rules that the worker's labels must all satisfy. A rule lists choices, separated by `|`. A choice is
-    /// `KEY=VALUE`, or a word that is the key or the value of a label.
+    /// Rules that the worker's labels must all satisfy. A rule lists choices, separated by `|`. A
+    /// choice is `KEY=VALUE`, or a word that is the key or the value of a label.
     #[bilrost(3)]
     pub labels: BTreeSet<String>,
     /// The names of the workers that may run the job; empty = all.
@@ -551,8 +558,8 @@ pub struct JobControl {
     /// Time limit for each chunk; `None` = no limit.
     #[bilrost(5)]
     pub time_limit_ms: Option<u64>,
-    /// Memory for each chunk, in bytes; `None` = not specified. It grows when a chunk is retried after running out of
-    /// memory.
+    /// Memory for each chunk, in bytes; `None` = not specified. It grows when a chunk is retried
+    /// after running out of memory.
     #[bilrost(6)]
     pub memory: Option<u64>,
     /// See `StartRules::is_urgent`.

@@ -1,7 +1,9 @@
-//! The table of a job: named columns, and a row for each chunk. The number of a chunk is its row, counted from 1.
+//! The table of a job: named columns, and a row for each chunk. The number of a chunk is its row,
+//! counted from 1.
 //!
-//! A table is the product of its factors, and a row is computed from its number. So the spec stays small however many
-//! rows there are: ranges are not written out, and a long list is a stored file that is read by range.
+//! A table is the product of its factors, and a row is computed from its number. So the spec stays
+//! small however many rows there are: ranges are not written out, and a long list is a stored file
+//! that is read by range.
 //!
 //! ```text
 //! a stored factor:  "zgrows1\n" | offset u64 of each row, and of the end | the rows
@@ -19,7 +21,8 @@ pub const LINE_COLUMN: &str = "line";
 /// The column of `--each-file`.
 pub const FILE_COLUMN: &str = "file";
 
-/// All combinations of the rows of its factors. The last factor changes fastest. Without factors, a job has no table.
+/// All combinations of the rows of its factors. The last factor changes fastest. Without factors, a
+/// job has no table.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct JobTable {
     #[bilrost(1)]
@@ -123,8 +126,8 @@ impl JobTable {
             .any(|factor| matches!(factor.rows, FactorRows::Stored(_)))
     }
 
-    /// Returns row `number` of a table that has passed `JobSpec::check`. `read` returns a piece `(offset, length)` of
-    /// the stored factor at a position.
+    /// Returns row `number` of a table that has passed `JobSpec::check`. `read` returns a piece
+    /// `(offset, length)` of the stored factor at a position.
     pub fn row<E: From<String>>(
         &self,
         number: u64,

@@ -2,14 +2,16 @@
 
 use super::{JobSpec, TableRow};
 
-/// The first argument of a *transfer*: a job that lists, fetches or writes objects. Its program is a part of the worker.
+/// The first argument of a *transfer*: a job that lists, fetches or writes objects. Its program is
+/// a part of the worker.
 pub const TRANSFER_NAME: &[u8] = b":transfer";
 
-/// What the names of the columns that describe an object add to the name of the column with its path: its URL, its
-/// version, and its size in bytes.
+/// What the names of the columns that describe an object add to the name of the column with its
+/// path: its URL, its version, and its size in bytes.
 pub const OBJECT_SUFFIXES: [&str; 3] = ["_url", "_version", "_size"];
 
-/// The names of the four columns of an object: `column` for its path, then those of `OBJECT_SUFFIXES`.
+/// The names of the four columns of an object: `column` for its path, then those of
+/// `OBJECT_SUFFIXES`.
 pub fn object_columns(column: &str) -> Vec<String> {
     [""].iter()
         .chain(&OBJECT_SUFFIXES)

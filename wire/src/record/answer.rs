@@ -53,19 +53,22 @@ pub struct NodeRecord {
     /// Endpoint of the control socket.
     #[bilrost(14)]
     pub endpoint: String,
-    /// Endpoint for file transfers. For a master, the endpoint that other masters connect to. Empty = none.
+    /// Endpoint for file transfers. For a master, the endpoint that other masters connect to.
+    /// Empty = none.
     #[bilrost(15)]
     pub bulk_endpoint: String,
     #[bilrost(16)]
     pub placement: Placement,
-    /// Workers: the only account whose jobs the worker runs; `None` = it runs the jobs of all accounts.
+    /// Workers: the only account whose jobs the worker runs; `None` = it runs the jobs of all
+    /// accounts.
     #[bilrost(17)]
     pub account: Option<AccountId>,
     #[bilrost(18)]
     pub health: NodeHealth,
     #[bilrost(19)]
     pub offer: WorkerOffer,
-    /// True for a worker that has shut down and holds no chunks. Only drained workers keep their record then.
+    /// True for a worker that has shut down and holds no chunks. Only drained workers keep their
+    /// record then.
     #[bilrost(20)]
     pub has_left: bool,
     /// The version of its program.
@@ -74,7 +77,8 @@ pub struct NodeRecord {
     /// Masters: the installed build, if it is not the one that runs.
     #[bilrost(22)]
     pub next_build: Option<BuildName>,
-    /// Workers: true if this boot finishes its running chunks, and then starts the installed program.
+    /// Workers: true if this boot finishes its running chunks, and then starts the installed
+    /// program.
     #[bilrost(23)]
     pub is_restarting: bool,
     /// Why a master has no copy of a program, or why a worker does not run the installed one.
@@ -224,12 +228,14 @@ pub struct Placement {
     /// Share of the files that the node gets, relative to the weights of the others; 0 counts as 1.
     #[bilrost(1)]
     pub weight: u32,
-    /// Name of a rack or room that can fail as a whole. Copies of a file go to different domains. Empty = none.
+    /// Name of a rack or room that can fail as a whole. Copies of a file go to different domains.
+    /// Empty = none.
     #[bilrost(2)]
     pub failure_domain: String,
 }
 
-/// Current condition of a node, as the leader sees it. It is not replicated, so all fields are zero in the log.
+/// Current condition of a node, as the leader sees it. It is not replicated, so all fields are zero
+/// in the log.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct NodeHealth {
     /// Lower bound on the time since the last heartbeat, in milliseconds.
@@ -378,7 +384,8 @@ pub struct JobRecord {
     /// Numbers of the jobs that those chunks wait for.
     #[bilrost(tag(15), encoding(packed))]
     pub waits_for: Vec<u64>,
-    /// If chunks were aborted because an `--after` condition was not met: the number of the job that did not meet it.
+    /// If chunks were aborted because an `--after` condition was not met: the number of the job
+    /// that did not meet it.
     #[bilrost(16)]
     pub unmet: Option<u64>,
     /// Thousandths of a CPU that each chunk needs.
@@ -390,16 +397,19 @@ pub struct JobRecord {
     /// Number of the graph that it belongs to.
     #[bilrost(19)]
     pub graph: Option<u64>,
-    /// If this record describes a graph: the number of its jobs, which the other fields then summarize.
+    /// If this record describes a graph: the number of its jobs, which the other fields then
+    /// summarize.
     #[bilrost(20)]
     pub num_jobs: Option<u64>,
     /// Owner of the ledger protocol that pays for the job; `None` = the job is not paid for.
     #[bilrost(21)]
     pub payer: Option<AccountId>,
-    /// Number of chunks that may run because the protocol's fund covers them. `None` = there is no such limit.
+    /// Number of chunks that may run because the protocol's fund covers them. `None` = there is no
+    /// such limit.
     #[bilrost(22)]
     pub covered: Option<u32>,
-    /// Numbers of this job's copies. The copies run instead of the job, and their outputs are compared.
+    /// Numbers of this job's copies. The copies run instead of the job, and their outputs are
+    /// compared.
     #[bilrost(tag(23), encoding(packed))]
     pub copies: Vec<u64>,
     #[bilrost(24)]
@@ -407,7 +417,8 @@ pub struct JobRecord {
     /// What its running chunks use together; `None` = it is not measured.
     #[bilrost(25)]
     pub load: Option<RunLoad>,
-    /// Number of finished chunks that have taken an earlier job's result; `None` = the job is not cached.
+    /// Number of finished chunks that have taken an earlier job's result; `None` = the job is not
+    /// cached.
     #[bilrost(26)]
     pub reused: Option<u64>,
     /// The project that it is charged to.
@@ -496,8 +507,8 @@ pub struct AccountRecord {
     /// Unix user id under which the account's programs run, on workers that run as root.
     #[bilrost(3)]
     pub user_id: u32,
-    /// Name of this Unix user. `None` = the cluster allocated the id to the account, and no such user has to exist on
-    /// the machine.
+    /// Name of this Unix user. `None` = the cluster allocated the id to the account, and no such
+    /// user has to exist on the machine.
     #[bilrost(4)]
     pub user_name: Option<String>,
     /// Its keys and open invitations.
@@ -530,7 +541,8 @@ pub struct KeyRecord {
     /// The owner's description of a token, or the name of the allocation that an invitation is for.
     #[bilrost(8)]
     pub note: String,
-    /// The keys through which this one was made, nearest first: its invitation, the key that made that, and so on.
+    /// The keys through which this one was made, nearest first: its invitation, the key that made
+    /// that, and so on.
     #[bilrost(tag(9), encoding(packed))]
     pub origins: Vec<ClientKey>,
 }
@@ -569,7 +581,8 @@ pub struct ChunkRecord {
     /// `None` = the chunk has not ended, or ended without a start.
     #[bilrost(7)]
     pub finished_at: Option<WallTime>,
-    /// The accepted result, if there is one. `started_at` and `finished_at` are then those of the result.
+    /// The accepted result, if there is one. `started_at` and `finished_at` are then those of the
+    /// result.
     #[bilrost(8)]
     pub result: Option<ChunkResult>,
     /// What a running chunk uses; `None` = it is not measured.
@@ -678,7 +691,8 @@ pub struct StatusRecord {
 /// A restore of the masters, from a backup or from one survivor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct RestoreRecord {
-    /// The time of the restore in seconds since 1970, but above the generation before. A new cluster has generation 0.
+    /// The time of the restore in seconds since 1970, but above the generation before. A new
+    /// cluster has generation 0.
     #[bilrost(1)]
     pub generation: u64,
     /// Everything after this time was lost.

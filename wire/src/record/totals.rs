@@ -1,5 +1,5 @@
-//! A cluster's totals since its creation, for monitoring. They are derived from the masters' log, so they survive a
-//! change of leader.
+//! A cluster's totals since its creation, for monitoring. They are derived from the masters' log,
+//! so they survive a change of leader.
 
 /// Upper bounds of the buckets of `DurationCounts`, in microseconds: from 1 ms to 100 hours.
 pub const DURATION_BOUNDS_US: [u64; 11] = [

@@ -1,13 +1,13 @@
-//! Handles commands from load balancers: assign chunks, retract (take back) queued chunks, kill chunks, and send an
-//! inventory (the list of all chunks that this worker holds).
+//! Handles commands from load balancers: assign chunks, retract (take back) queued chunks, kill
+//! chunks, and send an inventory (the list of all chunks that this worker holds).
 //!
-//! The epoch increases whenever another load balancer becomes primary. Commands from an older epoch are refused. Within
-//! an epoch, assignments and retracts are numbered without gaps. The command with the next number is executed. A
-//! repeated command is acknowledged again but not executed, and one that arrives early is ignored until the missing
-//! ones have arrived.
+//! The epoch increases whenever another load balancer becomes primary. Commands from an older epoch
+//! are refused. Within an epoch, assignments and retracts are numbered without gaps. The command
+//! with the next number is executed. A repeated command is acknowledged again but not executed, and
+//! one that arrives early is ignored until the missing ones have arrived.
 //!
-//! A chunk that the worker already holds is not queued again. If it is assigned with a higher attempt number, the
-//! masters have already recorded the end of the earlier attempt.
+//! A chunk that the worker already holds is not queued again. If it is assigned with a higher
+//! attempt number, the masters have already recorded the end of the earlier attempt.
 
 use wire::credit::UNREADABLE_MAX;
 use wire::record::{ChunkItem, Seal, holding, records_bytes};
@@ -24,9 +24,11 @@ use super::result::EndedChunk;
 use super::settings::{JOBS_MAX, KILLS_MAX, QUEUED_RANGES_MAX, UNCONFIRMED_MAX};
 use super::slots::{SlotRun, StopReason};
 
-/// A bound on the credit of `JOBS_MAX` jobs in 4,096 slots, in bytes, unless they name many resources.
+/// A bound on the credit of `JOBS_MAX` jobs in 4,096 slots, in bytes, unless they name many
+/// resources.
 const CREDIT_SIZE_MAX: usize = 128 * wire::limit::KIB;
-/// An inventory fits into one frame even if every chunk that the credit allows needs a separate item.
+/// An inventory fits into one frame even if every chunk that the credit allows needs a separate
+/// item.
 const _: () = assert!(
     UNCONFIRMED_MAX * size_of::<ChunkItem>() + CREDIT_SIZE_MAX + size_of::<Inventory>()
         <= wire::limit::FRAME_SIZE_MAX
@@ -39,7 +41,8 @@ pub(super) struct Assignment {
     pub(super) epoch: u64,
     /// The number of the last command that was executed in this epoch.
     pub(super) seen: u64,
-    /// The highest log index at which the masters confirmed results or canceled chunks of this worker.
+    /// The highest log index at which the masters confirmed results or canceled chunks of this
+    /// worker.
     pub(super) confirmed_index: u64,
     kills: Vec<PendingKill>,
     /// See `Credit::unreadable`; the newest last.
@@ -189,7 +192,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns the chunks of a job that this worker cannot decode. The next credit tells the load balancers.
+    /// Returns the chunks of a job that this worker cannot decode. The next credit tells the load
+    /// balancers.
     fn on_unreadable(&mut self, job: JobId) {
         let unreadable = &mut self.assignment.unreadable;
         unreadable.retain(|other| *other != job);
@@ -198,7 +202,8 @@ impl Worker {
         self.reported.is_known_to_all = false;
     }
 
-    /// Adds the job if it is unknown. Returns an error if that is impossible or if the range is not in the job.
+    /// Adds the job if it is unknown. Returns an error if that is impossible or if the range is not
+    /// in the job.
     fn ensure_job(
         &mut self,
         id: JobId,
@@ -237,8 +242,8 @@ impl Worker {
         })
     }
 
-    /// Applies the memory limit and the time limit of a request to its job. The time limit also applies to chunks that
-    /// are already running.
+    /// Applies the memory limit and the time limit of a request to its job. The time limit also
+    /// applies to chunks that are already running.
     fn set_limits(&mut self, request: &WorkerRequest, now: Instant) {
         if request.memory > 0 {
             self.set_memory(request.job_uuid, request.memory);
@@ -267,8 +272,9 @@ impl Worker {
         }
     }
 
-    /// Queues the chunks of a range that this worker does not hold yet. Chunks that it already holds get the new
-    /// attempt number if it is higher. `behind` is set if the chunks are prefetched: see `WorkerRequest::behind`.
+    /// Queues the chunks of a range that this worker does not hold yet. Chunks that it already
+    /// holds get the new attempt number if it is higher. `behind` is set if the chunks are
+    /// prefetched: see `WorkerRequest::behind`.
     pub(super) fn accept(
         &mut self,
         queued: Queued,
@@ -389,7 +395,8 @@ impl Worker {
         }
 
         self.remove_queued(job, range, now);
-        // Outputs of killed chunks are still uploaded and reported, because the masters record them too.
+        // Outputs of killed chunks are still uploaded and reported, because the masters record them
+        // too.
         self.results.drop_range(
             job,
             range,
@@ -412,7 +419,8 @@ impl Worker {
             job,
             range,
         };
-        // If the list is full, the kill is not recorded. The load balancer repeats it until it is answered.
+        // If the list is full, the kill is not recorded. The load balancer repeats it until it is
+        // answered.
         if !self.assignment.kills.contains(&pending) && self.assignment.kills.len() < KILLS_MAX {
             self.assignment.kills.push(pending);
         }
@@ -444,14 +452,15 @@ impl Worker {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
-        // Adopt the epoch first, so that the inventory reports the sequence number of the new epoch.
+        // Adopt the epoch first, so that the inventory reports the sequence number of the new
+        // epoch.
         if self.accepts_epoch(from, Kind::InventoryRequest, 0, JobId::NIL, epoch, actions) {
             self.send_inventory(from, now, actions);
         }
     }
 
-    /// Sends a list of all chunks that this worker holds. If the worker has not registered with the masters yet, the
-    /// list is sent after registration.
+    /// Sends a list of all chunks that this worker holds. If the worker has not registered with the
+    /// masters yet, the list is sent after registration.
     pub(super) fn send_inventory(&mut self, to: PeerId, now: Instant, actions: &mut Vec<Action>) {
         if !self.may_send_inventory(to) {
             return;
@@ -474,13 +483,14 @@ impl Worker {
         self.send(to, inventory, &body, actions);
     }
 
-    /// Returns false if a command is addressed to an earlier boot of this worker. The sender gets the current boot
-    /// nonce from the inventory.
+    /// Returns false if a command is addressed to an earlier boot of this worker. The sender gets
+    /// the current boot nonce from the inventory.
     fn is_this_boot(&self, boot: BootNonce) -> bool {
         boot == BootNonce::NONE || boot == self.settings.boot
     }
 
-    /// Returns whether a command from `epoch` may be executed. Refuses an older epoch and adopts a newer one.
+    /// Returns whether a command from `epoch` may be executed. Refuses an older epoch and adopts a
+    /// newer one.
     fn accepts_epoch(
         &mut self,
         from: PeerId,
@@ -522,8 +532,8 @@ impl Worker {
         }
     }
 
-    /// Returns all chunks that are queued, running, or have an unconfirmed result. Skips seed jobs (see
-    /// `WorkerJobs::is_seed`).
+    /// Returns all chunks that are queued, running, or have an unconfirmed result. Skips seed jobs
+    /// (see `WorkerJobs::is_seed`).
     pub(super) fn held_items(&self) -> impl Iterator<Item = ChunkItem> {
         let queued = self.queue.entries();
         let queued = queued.map(|queued| {
@@ -564,8 +574,8 @@ fn running_item(run: &SlotRun) -> ChunkItem {
     )
 }
 
-/// Whether a message with this body fits into one frame. It always does unless a load balancer has ignored the
-/// credit. In that case the message is not sent.
+/// Whether a message with this body fits into one frame. It always does unless a load balancer has
+/// ignored the credit. In that case the message is not sent.
 fn fits_frame<T>(body: &[u8]) -> bool {
     body.len() + size_of::<T>() <= wire::limit::FRAME_SIZE_MAX
 }

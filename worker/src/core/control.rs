@@ -1,4 +1,5 @@
-//! Requests of users about a running chunk: read its output, requeue it, signal it, or run a command beside it.
+//! Requests of users about a running chunk: read its output, requeue it, signal it, or run a
+//! command beside it.
 
 use wire::{
     ChunkRange, ChunkRequeued, ChunkSignaled, Instant, JobId, OutputRead, OutputStream, PeerId,
@@ -18,7 +19,8 @@ impl Worker {
             .map(|(slot, run)| (slot, run.run))
     }
 
-    /// Sends the output of a running chunk. The answer is empty if the requested attempt is not running here.
+    /// Sends the output of a running chunk. The answer is empty if the requested attempt is not
+    /// running here.
     pub(super) fn on_read_output(
         &mut self,
         from: PeerId,
@@ -38,8 +40,8 @@ impl Worker {
         let answer = OutputRead {
             attempt: request.attempt,
             worker_uuid: self.settings.node,
-            // Mixing in the boot nonce makes the run id unique in the cluster. The upper half of the nonce differs
-            // between boots of one worker, and the lower half between workers.
+            // Mixing in the boot nonce makes the run id unique in the cluster. The upper half of
+            // the nonce differs between boots of one worker, and the lower half between workers.
             run: self.settings.boot.0 ^ run,
             ..empty
         };

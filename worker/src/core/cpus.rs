@@ -27,7 +27,8 @@ impl CpuLoads {
         }
     }
 
-    /// Chooses CPUs for a run that needs `cpus_milli` thousandths of a CPU. Returns their numbers in order.
+    /// Chooses CPUs for a run that needs `cpus_milli` thousandths of a CPU. Returns their numbers
+    /// in order.
     pub(super) fn choose(&mut self, run: u64, cpus_milli: u32) -> Vec<u32> {
         let count = cpus_milli.div_ceil(1000);
         let share = u64::from(cpus_milli / count.max(1));

@@ -11,8 +11,9 @@ use super::{Timer, Worker};
 
 /// A queue of prefetched chunks is reported at once when it has shrunk by this part of its window.
 const QUEUE_STEP_DIVISOR: u64 = 4;
-/// Smoothing divisors of the moving average. The average rises fast and falls slowly, because an estimate that is too
-/// high only idles a slot for one round trip, while one that is too low queues hundreds of long chunks here.
+/// Smoothing divisors of the moving average. The average rises fast and falls slowly, because an
+/// estimate that is too high only idles a slot for one round trip, while one that is too low queues
+/// hundreds of long chunks here.
 const SLOWER_WEIGHT: u64 = 2;
 const FASTER_WEIGHT: u64 = 32;
 
@@ -132,7 +133,8 @@ impl Worker {
             .min(CREDIT_CHUNKS_MAX.into()) as u32
     }
 
-    /// Returns a body that starts with the current credit and continues with `rest`, and the length of the credit.
+    /// Returns a body that starts with the current credit and continues with `rest`, and the length
+    /// of the credit.
     pub(super) fn body_with_credit(&mut self, rest: &[u8], now: Instant) -> (Vec<u8>, u32) {
         let credit = self.credit(now);
         if credit != self.reported.credit {
@@ -151,7 +153,8 @@ impl Worker {
         .before(rest)
     }
 
-    /// Sends the credit to all load balancers, with the `num_items` running ranges that `running` lists.
+    /// Sends the credit to all load balancers, with the `num_items` running ranges that `running`
+    /// lists.
     pub(super) fn send_credit(
         &mut self,
         num_items: u32,
@@ -172,9 +175,11 @@ impl Worker {
         self.timers.stop(Timer::Credit);
     }
 
-    /// Sends a changed credit at the end of a turn: at once if it can make a load balancer act, otherwise after a delay.
+    /// Sends a changed credit at the end of a turn: at once if it can make a load balancer act,
+    /// otherwise after a delay.
     pub(super) fn send_credit_if_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        // Such a load balancer may know only the original protocol, and none has sent a numbered command.
+        // Such a load balancer may know only the original protocol, and none has sent a numbered
+        // command.
         if self.assignment.epoch == 0 {
             return;
         }

@@ -1,7 +1,8 @@
 //! Decides which run ends when the disk is almost full, and who is to blame.
 //!
-//! A run is ended only for its own bytes: they have to be a good part of the space that must stay free. Outputs that
-//! wait for storage are the engine's bytes, and a run that ends because of them runs again without using a retry.
+//! A run is ended only for its own bytes: they have to be a good part of the space that must stay
+//! free. Outputs that wait for storage are the engine's bytes, and a run that ends because of them
+//! runs again without using a retry.
 
 use super::Worker;
 use super::event::{Action, DiskUsage, Disturbance};
@@ -23,8 +24,8 @@ impl Worker {
         self.stage_queued(actions);
     }
 
-    /// Kills the run that uses the most space, without a SIGTERM, so that it cannot fill the disk further. No other
-    /// run is killed until the files of that one are deleted.
+    /// Kills the run that uses the most space, without a SIGTERM, so that it cannot fill the disk
+    /// further. No other run is killed until the files of that one are deleted.
     pub(super) fn on_disk_measured(&mut self, usage: &DiskUsage, actions: &mut Vec<Action>) {
         if usage.free_bytes >= usage.free_bytes_min
             || self.slots.runs().any(|(_, held)| held.is_evicted)
@@ -32,7 +33,8 @@ impl Worker {
             return;
         }
 
-        // If there would be room without the outbox, a run is ended only to keep the disk from filling up completely.
+        // If there would be room without the outbox, a run is ended only to keep the disk from
+        // filling up completely.
         let is_engine_to_blame =
             usage.free_bytes.saturating_add(usage.outbox_bytes) >= usage.free_bytes_min;
         if is_engine_to_blame && usage.free_bytes >= usage.run_bytes_min() {

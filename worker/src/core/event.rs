@@ -24,7 +24,8 @@ pub type SlotIndex = u32;
 pub enum StartTrouble {
     /// The machine lacks memory, processes or file descriptors.
     NoResources,
-    /// Chunks without a memory limit have grown into the memory of this one since they were last measured.
+    /// Chunks without a memory limit have grown into the memory of this one since they were last
+    /// measured.
     MemoryInUse,
     /// The Docker Engine is unavailable.
     EngineAway,
@@ -49,7 +50,8 @@ pub struct DiskUsage {
 /// Why a run did not get what it needs. If both apply, the later one counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Disturbance {
-    /// Trouble of the engine, such as unreachable storage. The chunk runs again without using a retry.
+    /// Trouble of the engine, such as unreachable storage. The chunk runs again without using a
+    /// retry.
     Temporary,
     /// An input does not exist, or can never be provided. The chunk fails.
     InputMissing,
@@ -61,7 +63,8 @@ pub struct Parcel {
     pub run: u64,
     /// Where the outputs are stored. `None` = there were none.
     pub bundle: Option<Bundle>,
-    /// True if something that should have been kept is missing: the chunk fails with cause `policy`.
+    /// True if something that should have been kept is missing: the chunk fails with cause
+    /// `policy`.
     pub is_refused: bool,
 }
 
@@ -82,15 +85,17 @@ pub struct JobDetails {
     pub chunk_count: u32,
     /// The program's bytes; empty if the spec names it.
     pub program: Vec<u8>,
-    /// The input files, in the order of `spec.inputs`. If the spec lists no inputs, programs see each file under its
-    /// uuid.
+    /// The input files, in the order of `spec.inputs`. If the spec lists no inputs, programs see
+    /// each file under its uuid.
     pub inputs: Vec<FileId>,
     pub spec: JobSpec,
     pub additions: JobAdditions,
     pub account: AccountId,
-    /// Unix user id that programs run as if this worker runs as root; `None` = the worker's own user.
+    /// Unix user id that programs run as if this worker runs as root; `None` = the worker's own
+    /// user.
     pub user_id: Option<u32>,
-    /// Name of this Unix user. `None` if the id was assigned to the job's account and is not a user of the machine.
+    /// Name of this Unix user. `None` if the id was assigned to the job's account and is not a user
+    /// of the machine.
     pub user_name: Option<Vec<u8>>,
     /// True if this worker belongs to another account than the job.
     pub is_foreign: bool,
@@ -114,7 +119,8 @@ impl JobDetails {
         }
     }
 
-    /// The port on which a reserved container listens: that in its own variable `PORT`, or else that of its node.
+    /// The port on which a reserved container listens: that in its own variable `PORT`, or else
+    /// that of its node.
     pub fn container_port(&self) -> Option<u16> {
         let own = self
             .spec
@@ -153,8 +159,8 @@ impl JobDetails {
             || !self.spec.project.chunk_inputs.is_empty()
     }
 
-    /// Decodes and checks the body of a request. The masters have already checked it, but the check is repeated because
-    /// the names in it become paths on this machine.
+    /// Decodes and checks the body of a request. The masters have already checked it, but the check
+    /// is repeated because the names in it become paths on this machine.
     pub(super) fn decode(request: &WorkerRequest, body: &[u8]) -> Result<Self, String> {
         let parts = JobBody::decode(body, request.program_length, request.num_input_files)
             .map_err(|error| error.to_string())?;
@@ -213,8 +219,9 @@ pub enum Event<'a> {
     Staged {
         job: JobId,
     },
-    /// The program or an input of the job could not be fetched. If that is temporary, they are fetched again.
-    /// Otherwise the job's chunks are started, and the shell ends them at once with the reason.
+    /// The program or an input of the job could not be fetched. If that is temporary, they are
+    /// fetched again. Otherwise the job's chunks are started, and the shell ends them at once with
+    /// the reason.
     StageFailed {
         job: JobId,
         is_temporary: bool,
@@ -244,7 +251,8 @@ pub enum Event<'a> {
         trouble: StartTrouble,
         at: WallTime,
     },
-    /// The slot's process has ended without a program, so a start that waits for a new process can go on.
+    /// The slot's process has ended without a program, so a start that waits for a new process can
+    /// go on.
     SlotProcessEnded {
         slot: SlotIndex,
     },
@@ -265,7 +273,8 @@ pub enum Event<'a> {
         run: u64,
         is_kept: bool,
     },
-    /// The outputs in `parcels` are durably stored in `file`, which is `None` if none of the runs had outputs.
+    /// The outputs in `parcels` are durably stored in `file`, which is `None` if none of the runs
+    /// had outputs.
     Uploaded {
         file: Option<&'a StoredFile>,
         parcels: &'a [Parcel],
@@ -302,7 +311,8 @@ pub enum Event<'a> {
     SlotSignaled {
         slot: SlotIndex,
     },
-    /// Handles due timers. The wall time `at` is recorded as the end time of chunks that have no program.
+    /// Handles due timers. The wall time `at` is recorded as the end time of chunks that have no
+    /// program.
     Tick {
         at: WallTime,
     },
@@ -311,7 +321,8 @@ pub enum Event<'a> {
 /// Which outputs of a run are collected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Take {
-    /// Standard output and error, and the output files. A declared output that is missing is an error.
+    /// Standard output and error, and the output files. A declared output that is missing is an
+    /// error.
     Everything,
     /// Like `Everything`, for a failed or canceled run: declared outputs may be missing.
     Remains,
@@ -407,8 +418,8 @@ pub enum Action {
         slot: SlotIndex,
         run: u64,
     },
-    /// Upload the outputs that a running program has written so far. Answered by `Uploaded` with `save` as the run
-    /// number, and without a bundle if nothing has changed.
+    /// Upload the outputs that a running program has written so far. Answered by `Uploaded` with
+    /// `save` as the run number, and without a bundle if nothing has changed.
     Save {
         slot: SlotIndex,
         run: u64,
@@ -470,7 +481,8 @@ pub enum Action {
     Release {
         run: u64,
     },
-    /// Send at most `length` bytes of a run's output from `offset`, or an empty answer if the run has ended.
+    /// Send at most `length` bytes of a run's output from `offset`, or an empty answer if the run
+    /// has ended.
     SendOutput {
         to: PeerId,
         slot: SlotIndex,
@@ -481,7 +493,8 @@ pub enum Action {
         /// The fixed part of the answer.
         answer: OutputRead,
     },
-    /// Pass input to a session command (`zg job shell`) and answer with its output. Starts the command if it is new.
+    /// Pass input to a session command (`zg job shell`) and answer with its output. Starts the
+    /// command if it is new.
     Converse {
         to: PeerId,
         slot: SlotIndex,

@@ -1,4 +1,5 @@
-//! The jobs known to this worker: their requirements, whether their files are here, and which of their chunks it holds.
+//! The jobs known to this worker: their requirements, whether their files are here, and which of
+//! their chunks it holds.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,8 @@ pub(super) enum StagingState {
 pub(super) struct WorkerJob {
     pub(super) shape: JobShape,
     pub(super) need: ChunkNeed,
-    /// Number of its chunks that hold resources: the running ones, and the first of the queued ones.
+    /// Number of its chunks that hold resources: the running ones, and the first of the queued
+    /// ones.
     pub(super) holding: u32,
     pub(super) running: u32,
     pub(super) pace: Pace,
@@ -40,7 +42,8 @@ pub(super) struct WorkerJob {
     pub(super) staging: StagingState,
     /// Chunks that are queued, running, or have an unconfirmed result.
     pub(super) held: ChunkSet,
-    /// For a seed job, the peer that sent it and that receives its statuses. See `WorkerJobs::is_seed`.
+    /// For a seed job, the peer that sent it and that receives its statuses. See
+    /// `WorkerJobs::is_seed`.
     pub(super) seed_peer: Option<PeerId>,
     pub(super) executor: Executor,
     pub(super) sandbox: SandboxLevel,
@@ -83,8 +86,8 @@ impl WorkerJobs {
         self.jobs.len() < JOBS_MAX || self.longest_idle().is_some()
     }
 
-    /// True for a seed job: one that a peer sent directly, using the original protocol (the "seed"). It has one chunk,
-    /// and the masters have no record of it.
+    /// True for a seed job: one that a peer sent directly, using the original protocol (the
+    /// "seed"). It has one chunk, and the masters have no record of it.
     pub(super) fn is_seed(&self, job: JobId) -> bool {
         self.jobs
             .get(&job)
@@ -191,8 +194,9 @@ impl Worker {
         }
     }
 
-    /// False if a chunk of the job could not start even if this worker were idle. The pools of the cluster are left to
-    /// the load balancer. A job in an image may start without a runtime, because it then fails with the reason.
+    /// False if a chunk of the job could not start even if this worker were idle. The pools of the
+    /// cluster are left to the load balancer. A job in an image may start without a runtime,
+    /// because it then fails with the reason.
     pub(super) fn can_ever_run(&self, job: &WorkerJob) -> bool {
         let shape = &job.shape;
         let owner = job.need.account;

@@ -1,4 +1,5 @@
-//! The life of a chunk on a worker: wait for the job's inputs, start, end, and collect and upload the outputs.
+//! The life of a chunk on a worker: wait for the job's inputs, start, end, and collect and upload
+//! the outputs.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +44,8 @@ impl Worker {
             return;
         };
         if is_temporary {
-            // The engine's trouble must not fail the chunks. Load balancers retract them if the disk stays full.
+            // The engine's trouble must not fail the chunks. Load balancers retract them if the
+            // disk stays full.
             job.staging = StagingState::Absent;
             // Their copies of inputs may take the space that it needs.
             self.remove_all_idle_jobs(actions);
@@ -91,10 +93,12 @@ impl Worker {
         self.answer_kills(actions);
     }
 
-    /// Starts the queued chunks that hold resources, in order. Jobs whose files are not here are skipped.
+    /// Starts the queued chunks that hold resources, in order. Jobs whose files are not here are
+    /// skipped.
     pub(super) fn start_chunks(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let mut index = 0;
-        // At `UNCONFIRMED_MAX` the credit is 0, but check the limit anyway: a load balancer may ignore the credit.
+        // At `UNCONFIRMED_MAX` the credit is 0, but check the limit anyway: a load balancer may
+        // ignore the credit.
         while self.starts_chunks() && self.results.len() + self.running_count() < UNCONFIRMED_MAX {
             let Some(skipped) = self
                 .queue
@@ -112,8 +116,8 @@ impl Worker {
                 .expect("a job with chunks is known");
             let room = self.slots.room();
             if room.count_of(&job.need) == 0 {
-                // A load balancer takes such a chunk back. In the original protocol nothing does, so smaller chunks
-                // must not overtake it.
+                // A load balancer takes such a chunk back. In the original protocol nothing does,
+                // so smaller chunks must not overtake it.
                 if job.seed_peer.is_some() {
                     return;
                 }
@@ -126,7 +130,8 @@ impl Worker {
         }
     }
 
-    /// True if the next of these queued chunks holds resources, has its files, and would end before the worker does.
+    /// True if the next of these queued chunks holds resources, has its files, and would end before
+    /// the worker does.
     fn may_start(&self, queued: &Queued, now: Instant) -> bool {
         let job = self
             .jobs
@@ -225,7 +230,8 @@ impl Worker {
             .signal
             .map(|signal| Duration::from_millis(signal.before_ms))
             .filter(|before| *before < limit);
-        // If the signal was already sent and the limit has changed, send it again only if its new time is still ahead.
+        // If the signal was already sent and the limit has changed, send it again only if its new
+        // time is still ahead.
         match before
             .map(|before| started_at + (limit - before))
             .filter(|at| !is_warned || now < *at)
@@ -254,8 +260,8 @@ impl Worker {
         }));
     }
 
-    /// Requests a tick if chunks without a program are ready. Only a tick carries the wall time that their results
-    /// need.
+    /// Requests a tick if chunks without a program are ready. Only a tick carries the wall time
+    /// that their results need.
     pub(super) fn expect_noops(&mut self, now: Instant) {
         if self.next_noop().is_some() {
             self.timers.set_earlier(Timer::Noops, now);
@@ -322,7 +328,8 @@ impl Worker {
             return;
         };
         let was_stopped = run.stop != StopReason::No;
-        // Never overwrite `Canceled`, and never requeue a run that was killed for filling the disk or the memory.
+        // Never overwrite `Canceled`, and never requeue a run that was killed for filling the disk
+        // or the memory.
         let is_to_blame = matches!(run.stop, StopReason::Overfull | StopReason::OutOfMemory);
         if run.stop != StopReason::Canceled && !(is_to_blame && stop == StopReason::Requeued) {
             run.stop = stop;
@@ -507,8 +514,9 @@ impl Worker {
         self.answer_kills(actions);
     }
 
-    /// Keeps the result of a chunk until the masters confirm it. The result of a seed job is sent at once instead.
-    /// `hold` is the time until which the result is held back, and the slot of its run.
+    /// Keeps the result of a chunk until the masters confirm it. The result of a seed job is sent
+    /// at once instead. `hold` is the time until which the result is held back, and the slot of its
+    /// run.
     fn end_chunk(
         &mut self,
         job: JobId,

@@ -1,7 +1,8 @@
 //! The memory that nobody has reserved, which the chunks without a memory limit share.
 //!
-//! When it runs out, the kernel kills its largest process. That one need not belong to the largest run, which then ends
-//! too. A run is to blame only if it has used at least its CPUs' part of the worker's memory.
+//! When it runs out, the kernel kills its largest process. That one need not belong to the largest
+//! run, which then ends too. A run is to blame only if it has used at least its CPUs' part of the
+//! worker's memory.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +12,8 @@ use super::Worker;
 use super::event::{Action, Disturbance, Usage};
 use super::slots::{SlotRun, StopReason};
 
-/// Many small processes can fill the memory between two measurements. After so many attempts, a killed run is taken to
-/// have used all that the others did not, or it could run again for ever.
+/// Many small processes can fill the memory between two measurements. After so many attempts, a
+/// killed run is taken to have used all that the others did not, or it could run again for ever.
 const UNMEASURED_ATTEMPTS_MAX: u32 = 3;
 
 impl Worker {

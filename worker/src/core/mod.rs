@@ -1,9 +1,11 @@
-//! The decisions of a worker: which chunks it accepts, when each starts, and when its result is sent.
+//! The decisions of a worker: which chunks it accepts, when each starts, and when its result is
+//! sent.
 //!
-//! Load balancers assign chunks for which the worker has credit, that is, free resources. A chunk waits in a queue
-//! until its inputs are here, or if it is prefetched, until a chunk of the same job ends. One execution of a chunk in a slot is called a run. Results and outputs of ended
-//! chunks are kept until the masters confirm that the results are in the log. A load balancer can take back queued
-//! chunks, but not started ones.
+//! Load balancers assign chunks for which the worker has credit, that is, free resources. A chunk
+//! waits in a queue until its inputs are here, or if it is prefetched, until a chunk of the same
+//! job ends. One execution of a chunk in a slot is called a run. Results and outputs of ended
+//! chunks are kept until the masters confirm that the results are in the log. A load balancer can
+//! take back queued chunks, but not started ones.
 
 #![warn(
     clippy::wildcard_enum_match_arm,
@@ -79,7 +81,8 @@ enum Timer {
     TimeLimit(SlotIndex),
     /// Sends the warning signal before the time limit to the run in this slot.
     Signal(SlotIndex),
-    /// Sends SIGKILL to the run in this slot if it has not ended after SIGTERM, or stops the reading of its files.
+    /// Sends SIGKILL to the run in this slot if it has not ended after SIGTERM, or stops the
+    /// reading of its files.
     Deadline(SlotIndex),
     /// Releases results that were held back.
     Holds,
@@ -292,7 +295,8 @@ matches!(action, Action::Send { to, .. } if self.load_balancers.contains(*to))
         self.results.is_uploading()
     }
 
-    /// Returns the state and attempt number of a chunk if this worker holds it. Used by the simulator's checkers.
+    /// Returns the state and attempt number of a chunk if this worker holds it. Used by the
+    /// simulator's checkers.
     pub fn holding_of(&self, job: JobId, chunk: u32) -> Option<(u8, u32)> {
         let is_held = self
             .jobs
@@ -441,7 +445,8 @@ matches!(action, Action::Send { to, .. } if self.load_balancers.contains(*to))
         self.send_credit_if_due(now, actions);
     }
 
-    /// Returns a status with only the fields that describe the worker itself. The caller fills in the rest.
+    /// Returns a status with only the fields that describe the worker itself. The caller fills in
+    /// the rest.
     fn status(&self) -> WorkerStatus {
         WorkerStatus {
             boot: self.settings.boot,

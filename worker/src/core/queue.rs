@@ -122,7 +122,8 @@ impl Queue {
         removed
     }
 
-    /// Raises the attempt number of the chunks in `range` to at least `attempt`. They keep their places in the queue.
+    /// Raises the attempt number of the chunks in `range` to at least `attempt`. They keep their
+    /// places in the queue.
     pub(super) fn raise_attempt(
         &mut self,
         job: JobId,

@@ -1,4 +1,5 @@
-//! The worker's connections to the masters and to every load balancer listed in the settings or by the masters.
+//! The worker's connections to the masters and to every load balancer listed in the settings or by
+//! the masters.
 
 use wire::Duration;
 use wire::change::NodeStep;
@@ -26,14 +27,16 @@ struct Link {
     is_requested: bool,
     /// True if it is listed in the settings. It is then kept even if the masters do not list it.
     is_fixed: bool,
-    /// True if this load balancer is waiting for an inventory, which is sent once the worker has registered.
+    /// True if this load balancer is waiting for an inventory, which is sent once the worker has
+    /// registered.
     wants_inventory: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct LoadBalancers {
     links: Vec<Link>,
-    /// True once this worker has returned its chunks. It then exchanges nothing more with load balancers.
+    /// True once this worker has returned its chunks. It then exchanges nothing more with load
+    /// balancers.
     pub(super) has_left: bool,
 }
 
@@ -55,8 +58,8 @@ impl LoadBalancers {
         self.links.iter().filter_map(|link| link.peer)
     }
 
-    /// Updates the load balancers to the masters' list, keeping those from the settings. Returns the connections to
-    /// close.
+    /// Updates the load balancers to the masters' list, keeping those from the settings. Returns
+    /// the connections to close.
     fn follow(&mut self, nodes: &[NodeRecord]) -> Vec<PeerId> {
         let listed: Vec<ServerAddress> = nodes
             .iter()
@@ -77,7 +80,8 @@ impl LoadBalancers {
         left
     }
 
-    /// Adds a load balancer unless it is known. Keys decide, because a new one may have the address of a lost one.
+    /// Adds a load balancer unless it is known. Keys decide, because a new one may have the address
+    /// of a lost one.
     fn add(&mut self, server: ServerAddress, is_fixed: bool) {
         let is_same = |link: &Link| match (link.server.key, server.key) {
             (Some(known), Some(new)) => known == new,
@@ -141,8 +145,8 @@ impl Worker {
 
     /// The messages to send at shutdown, after all programs have ended. No answer is expected.
     ///
-    /// They let the load balancers reassign this worker's chunks. A worker without runs and results also deregisters, so that the
-    /// masters do not list it as lost.
+    /// They let the load balancers reassign this worker's chunks. A worker without runs and results
+    /// also deregisters, so that the masters do not list it as lost.
     pub fn farewell(&self) -> Vec<(PeerId, Vec<u8>)> {
         if !self.masters.is_registered() {
             return Vec::new();
@@ -182,9 +186,10 @@ impl Worker {
             .then_some(Role::LoadBalancer)
     }
 
-    /// Returns true if an inventory may be sent to this load balancer now. Otherwise it is sent after registration. The
-    /// inventory must wait because it includes a log index that the masters provide at registration: any results that
-    /// they accepted from earlier boots of this worker are at or before that index.
+    /// Returns true if an inventory may be sent to this load balancer now. Otherwise it is sent
+    /// after registration. The inventory must wait because it includes a log index that the masters
+    /// provide at registration: any results that they accepted from earlier boots of this worker
+    /// are at or before that index.
     pub(super) fn may_send_inventory(&mut self, to: PeerId) -> bool {
         let is_settled = self.masters.is_registered() || self.settings.masters.is_empty();
         if let Some(link) = self
@@ -212,7 +217,8 @@ impl Worker {
         }
     }
 
-    /// Records the peer id of a requested connection to a load balancer. The connection may never be established.
+    /// Records the peer id of a requested connection to a load balancer. The connection may never
+    /// be established.
     pub(super) fn on_connecting(
         &mut self,
         peer: PeerId,
@@ -243,7 +249,8 @@ impl Worker {
         };
         link.peer = Some(peer);
         self.send(peer, self.idle_status(0), &[], actions);
-        // Without masters, the load balancer may implement only the original protocol, which has no inventory.
+        // Without masters, the load balancer may implement only the original protocol, which has no
+        // inventory.
         if !self.settings.masters.is_empty() {
             self.send_inventory(peer, now, actions);
         }
@@ -262,7 +269,8 @@ impl Worker {
             return;
         };
         if !was_registered {
-            // Any results that the masters accepted from an earlier boot of this node are at or before this index.
+            // Any results that the masters accepted from an earlier boot of this node are at or
+            // before this index.
             self.assignment.confirmed_index = self.assignment.confirmed_index.max(welcome.index);
         }
 
@@ -286,7 +294,8 @@ impl Worker {
         }
     }
 
-    /// Sends the next heartbeat early, so that the masters soon learn of a program that has started.
+    /// Sends the next heartbeat early, so that the masters soon learn of a program that has
+    /// started.
     pub(super) fn report_soon(&mut self, now: Instant) {
         let earliest = self.heartbeat_at + self.settings.heartbeat_interval / 4;
         self.timers

@@ -8,17 +8,19 @@ use super::{Timer, Worker};
 
 /// Number of ready results at which they are sent without waiting for more.
 const READY_COUNT_MIN: u64 = 64;
-/// Maximum number of unconfirmed batches. Further results wait, and are then sent in larger batches.
+/// Maximum number of unconfirmed batches. Further results wait, and are then sent in larger
+/// batches.
 const BATCHES_MAX: usize = 64;
 
 impl Worker {
-    /// Sends ready results at the end of a turn, unless a short wait could put more of them into one message.
+    /// Sends ready results at the end of a turn, unless a short wait could put more of them into
+    /// one message.
     pub(super) fn report_results_if_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if self.results.ready_count == 0 || self.masters.leader().is_none() {
             return;
         }
-        // The first result after a pause and the last result are sent immediately. Waiting pays off only while short
-        // chunks end in quick succession and more are running or queued.
+        // The first result after a pause and the last result are sent immediately. Waiting pays off
+        // only while short chunks end in quick succession and more are running or queued.
         let is_last = self.running_count() == 0 && self.queued_count() == 0;
         let due = self
             .results
@@ -62,7 +64,8 @@ impl Worker {
                 num_runs,
                 num_files,
                 num_seals: seals.len() as u32,
-                // A client may ask for the input counts as soon as its job has ended, before the next heartbeat.
+                // A client may ask for the input counts as soon as its job has ended, before the
+                // next heartbeat.
                 ..self.inputs.add_to(self.status())
             };
             let frame = status.frame(self.settings.node, &body.bytes);
@@ -94,8 +97,8 @@ impl Worker {
         }
     }
 
-    /// True if the storage receipts are so old that storage may soon delete the files, which the masters have not
-    /// recorded yet. The outputs must then be uploaded again.
+    /// True if the storage receipts are so old that storage may soon delete the files, which the
+    /// masters have not recorded yet. The outputs must then be uploaded again.
     fn is_stale(&self, receipts_at: Option<Instant>, now: Instant) -> bool {
         receipts_at.is_some_and(|at| now.since(at) >= self.settings.receipt_age_max)
     }
@@ -158,8 +161,8 @@ impl Worker {
         }
     }
 
-    /// Sends the next two postponed batches after the leader has accepted one. Sending only two raises the leader's
-    /// load gradually.
+    /// Sends the next two postponed batches after the leader has accepted one. Sending only two
+    /// raises the leader's load gradually.
     fn resume_postponed(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if self.results.first_postponed().is_none() {
             return;
@@ -180,8 +183,8 @@ impl Worker {
         self.resend_results(now, actions);
     }
 
-    /// Handles an error from a master about a query, a batch or a heartbeat. A refused registration needs no handling
-    /// here, because a timer repeats it.
+    /// Handles an error from a master about a query, a batch or a heartbeat. A refused registration
+    /// needs no handling here, because a timer repeats it.
     pub(super) fn on_master_error(
         &mut self,
         from: PeerId,

@@ -1,8 +1,8 @@
 //! The results of ended chunks, kept until the masters confirm them.
 //!
-//! Results are sent in batches. The chunks of a batch have the same job, attempt and epoch, and have all succeeded, all
-//! failed or all been canceled. A batch never changes after it is sent, so the leader can recognize a duplicate by its
-//! batch number.
+//! Results are sent in batches. The chunks of a batch have the same job, attempt and epoch, and
+//! have all succeeded, all failed or all been canceled. A batch never changes after it is sent, so
+//! the leader can recognize a duplicate by its batch number.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -16,8 +16,8 @@ use super::event::{Action, Parcel, SlotIndex};
 use super::job::WorkerJobs;
 use super::queue::Origin;
 
-/// Maximum number of chunks in a batch. One chunk takes less than 256 bytes, even if it has its own file, seal and
-/// digest.
+/// Maximum number of chunks in a batch. One chunk takes less than 256 bytes, even if it has its own
+/// file, seal and digest.
 const BATCH_CHUNKS_MAX: u32 = 1024;
 const _: () = assert!(BATCH_CHUNKS_MAX as usize * 256 <= wire::limit::RESULT_BATCH_SIZE_MAX);
 const _: () = assert!(BATCH_CHUNKS_MAX as usize <= wire::limit::RESULT_RUNS_MAX);
@@ -120,8 +120,8 @@ pub(super) struct Batch {
     /// Time of the next resend.
     pub(super) due: Instant,
     pub(super) interval: Duration,
-    /// True if its storage receipts were refused or are too old. When the batch is due, its outputs are uploaded again
-    /// and the batch itself is not resent.
+    /// True if its storage receipts were refused or are too old. When the batch is due, its outputs
+    /// are uploaded again and the batch itself is not resent.
     pub(super) is_refused: bool,
     /// True if the leader refused the batch because it was busy or its disk was full.
     pub(super) is_postponed: bool,
@@ -146,7 +146,8 @@ pub(super) struct Results {
     pub(super) ready_count: u64,
     /// The chunk of each run whose outputs are being uploaded.
     uploading: BTreeMap<u64, (JobId, u32)>,
-    /// The results that are held back, each with the end of its hold and the slot of its run. See `RESULT_HOLD`.
+    /// The results that are held back, each with the end of its hold and the slot of its run. See
+    /// `RESULT_HOLD`.
     holds: BTreeMap<(JobId, u32), (Instant, SlotIndex)>,
     pub(super) batches: BTreeMap<u64, Batch>,
     pub(super) last_batch: u64,
@@ -171,8 +172,8 @@ impl Results {
         })
     }
 
-    /// Adds the same result for all chunks of a range. If the result has outputs, the range must be a single chunk, and
-    /// the result becomes ready once the outputs are stored.
+    /// Adds the same result for all chunks of a range. If the result has outputs, the range must be
+    /// a single chunk, and the result becomes ready once the outputs are stored.
     pub(super) fn add(&mut self, job: JobId, range: ChunkRange, ended: EndedChunk) {
         for chunk in range.chunks() {
             assert!(
@@ -191,7 +192,8 @@ impl Results {
         }
     }
 
-    /// Like `add` for one chunk, but the result does not become ready before `release_holds` selects it.
+    /// Like `add` for one chunk, but the result does not become ready before `release_holds`
+    /// selects it.
     pub(super) fn add_held(
         &mut self,
         job: JobId,
@@ -214,7 +216,8 @@ impl Results {
         assert!(known.is_none(), "chunk {chunk} of job {job} ended twice");
     }
 
-    /// Ends the holds that `is_selected` chooses by their end and slot. With `is_returned`, their chunks run again.
+    /// Ends the holds that `is_selected` chooses by their end and slot. With `is_returned`, their
+    /// chunks run again.
     pub(super) fn release_holds(
         &mut self,
         is_selected: impl Fn(Instant, SlotIndex) -> bool,
@@ -472,8 +475,8 @@ impl Results {
         seals
     }
 
-    /// Encodes the part of the batch body that follows the seals. Also returns the number of files and the number of
-    /// `Run`s (sequences of consecutive chunks) in it.
+    /// Encodes the part of the batch body that follows the seals. Also returns the number of files
+    /// and the number of `Run`s (sequences of consecutive chunks) in it.
     pub(super) fn encode(&self, job: JobId, chunks: &ChunkSet) -> (Vec<u8>, u32, u32) {
         let mut positions: BTreeMap<(FileId, bool), u32> = BTreeMap::new();
         let mut files = Vec::new();
@@ -505,7 +508,8 @@ impl Results {
         )
     }
 
-    /// The oldest postponed batch. Only this one is sent again; once the leader accepts it, the others follow.
+    /// The oldest postponed batch. Only this one is sent again; once the leader accepts it, the
+    /// others follow.
     pub(super) fn first_postponed(&self) -> Option<u64> {
         self.batches
             .iter()

@@ -16,9 +16,11 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const DOUBLINGS_MAX: u32 = 5;
 /// Number of retries if the machine lacks resources to start a program. They span 3 s.
 const RESOURCE_RETRIES_MAX: u32 = 5;
-/// Number of retries while the Docker Engine is unavailable, for example during an upgrade. They span over a minute.
+/// Number of retries while the Docker Engine is unavailable, for example during an upgrade. They
+/// span over a minute.
 const ENGINE_RETRIES_MAX: u32 = 25;
-/// Number of retries while the mount is missing. They span 30 s; the mount normally returns within a second.
+/// Number of retries while the mount is missing. They span 30 s; the mount normally returns within
+/// a second.
 const MOUNT_RETRIES_MAX: u32 = 300;
 /// Pause before a slot is prepared or cleaned again: disk space must be freed first.
 const SLOT_PAUSE: Duration = Duration::from_secs(1);
@@ -38,7 +40,8 @@ pub(super) struct FailedStarts {
 }
 
 impl FailedStarts {
-    /// Counts a failure. Returns the pause before the next try, or `None` if there are no retries left.
+    /// Counts a failure. Returns the pause before the next try, or `None` if there are no retries
+    /// left.
     fn count(&mut self, trouble: StartTrouble) -> Option<Duration> {
         let retries_max = match trouble {
             StartTrouble::SlotNotReady => return Some(SLOT_PAUSE),
@@ -89,7 +92,8 @@ impl Worker {
             return;
         }
 
-        // A chunk that cannot get enough memory or processes may be the cause itself. The rest is the engine's trouble.
+        // A chunk that cannot get enough memory or processes may be the cause itself. The rest is
+        // the engine's trouble.
         if trouble != StartTrouble::NoResources {
             held.disturbance = held.disturbance.max(Some(Disturbance::Temporary));
         }

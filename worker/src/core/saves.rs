@@ -1,8 +1,9 @@
 //! Saves: uploads of the partial outputs of running programs. They survive the loss of the worker.
 //!
-//! Standard output and error of a running program are saved every 30 s, and its output directory at the interval that
-//! the job sets. After a restart, a worker also saves the files that its previous process left in the slots. The
-//! masters keep the latest save of each attempt until the attempt's result arrives.
+//! Standard output and error of a running program are saved every 30 s, and its output directory at
+//! the interval that the job sets. After a restart, a worker also saves the files that its previous
+//! process left in the slots. The masters keep the latest save of each attempt until the attempt's
+//! result arrives.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +19,8 @@ use super::event::{Action, Parcel, SlotIndex};
 use super::settings::LeftRun;
 use super::{Timer, Worker};
 
-/// The pause between two saves of a run is at least this multiple of the last save's duration, so that saving does not
-/// slow the run down.
+/// The pause between two saves of a run is at least this multiple of the last save's duration, so
+/// that saving does not slow the run down.
 const PAUSE_FACTOR: u32 = 10;
 
 #[derive(Clone, Debug)]
@@ -222,8 +223,8 @@ impl Worker {
         }
     }
 
-    /// Handles the masters' answer to a save. Does nothing if `batch` is not a save. `is_stale` means that the receipts
-    /// were refused, so storage may have deleted the outputs.
+    /// Handles the masters' answer to a save. Does nothing if `batch` is not a save. `is_stale`
+    /// means that the receipts were refused, so storage may have deleted the outputs.
     pub(super) fn on_save_answered(
         &mut self,
         batch: u64,

@@ -11,8 +11,8 @@ use super::queue::{Origin, Queued};
 use super::settings::JOBS_MAX;
 
 impl Worker {
-    /// Handles a request in the original protocol. It creates a seed job: a job with one chunk, whose result is sent
-    /// only to the peer that made the request.
+    /// Handles a request in the original protocol. It creates a seed job: a job with one chunk,
+    /// whose result is sent only to the peer that made the request.
     pub(super) fn on_seed_request(
         &mut self,
         from: PeerId,

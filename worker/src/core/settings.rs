@@ -8,7 +8,8 @@ use wire::{
     WallTime,
 };
 
-/// Maximum number of ended chunks with unconfirmed results. At this limit, the worker's credit is 0.
+/// Maximum number of ended chunks with unconfirmed results. At this limit, the worker's credit
+/// is 0.
 pub const UNCONFIRMED_MAX: usize = 65_536;
 /// Maximum number of ranges in the queue. Further requests are answered with `busy`.
 pub const QUEUED_RANGES_MAX: usize = 8192;
@@ -19,15 +20,18 @@ pub const KILLS_MAX: usize = 1024;
 
 /// The results of shorter runs are not held back.
 pub const HELD_DURATION_MIN: Duration = Duration::from_secs(1);
-/// Maximum time between SIGTERM and SIGKILL when the worker stops. Batch systems kill it after about 30 s.
+/// Maximum time between SIGTERM and SIGKILL when the worker stops. Batch systems kill it after
+/// about 30 s.
 pub const STOP_GRACE_MAX: Duration = Duration::from_secs(20);
 /// How long a stopping worker waits for its last results before it returns all its chunks.
 pub const RETURN_DELAY_MAX: Duration = Duration::from_secs(1);
-/// How long a worker that has reached its end waits until the results of its last runs are confirmed.
+/// How long a worker that has reached its end waits until the results of its last runs are
+/// confirmed.
 pub const END_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Bytes that a chunk without a memory limit counts as, unless the settings say otherwise.
 pub const DEFAULT_MEMORY: u64 = 256 << 20;
-/// How long the files of a run may still be read after it was canceled or has reached its time limit.
+/// How long the files of a run may still be read after it was canceled or has reached its time
+/// limit.
 pub const COLLECT_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// A server to connect to.
@@ -80,7 +84,8 @@ pub struct CoreConfig {
     pub containers: Option<Executor>,
     /// The sandbox level of programs that run without a container.
     pub sandbox: SandboxLevel,
-    /// True if it runs only the jobs of the account that invited it, even with an invitation for all accounts.
+    /// True if it runs only the jobs of the account that invited it, even with an invitation for
+    /// all accounts.
     pub serves_one_account: bool,
     /// Connections to the masters listed in the settings, in the same order.
     pub masters: Vec<(PeerId, MasterAddress)>,
@@ -88,18 +93,21 @@ pub struct CoreConfig {
     pub generation: u64,
     pub load_balancers: Vec<ServerAddress>,
     pub heartbeat_interval: Duration,
-    /// Unconfirmed results are resent after this interval. It doubles each time, up to `resend_interval_max`.
+    /// Unconfirmed results are resent after this interval. It doubles each time, up to
+    /// `resend_interval_max`.
     pub resend_interval_min: Duration,
     pub resend_interval_max: Duration,
     /// Maximum time between SIGTERM and SIGKILL, whatever a job asks for.
     pub grace_max: Duration,
-    /// Delay before a small change of the credit is sent to load balancers, so that several changes share a message.
+    /// Delay before a small change of the credit is sent to load balancers, so that several changes
+    /// share a message.
     pub room_delay: Duration,
     /// Minimum time between batches of results, unless no more results are expected.
     pub result_delay: Duration,
     /// Details and inputs of a job without chunks on this worker are kept this long.
     pub job_idle_max: Duration,
-    /// Age at which storage receipts are no longer used. Storage nodes keep unrecorded uploads twice as long.
+    /// Age at which storage receipts are no longer used. Storage nodes keep unrecorded uploads
+    /// twice as long.
     pub receipt_age_max: Duration,
     /// Interval at which the standard output and error of running programs are saved.
     pub save_interval: Duration,

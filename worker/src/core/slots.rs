@@ -11,7 +11,8 @@ use super::event::{Disturbance, KeyedRun, SlotIndex};
 use super::queue::Origin;
 use super::retry::{FailedStarts, Retry};
 
-/// Maximum number of slots per CPU. More than one, because a chunk may need only a fraction of a CPU.
+/// Maximum number of slots per CPU. More than one, because a chunk may need only a fraction of a
+/// CPU.
 const SLOTS_PER_CPU_MAX: u64 = 32;
 /// Memory in use is rounded up to a multiple of this, so that the credit seldom changes with it.
 const MEMORY_STEP: u64 = 16 << 20;
@@ -139,8 +140,8 @@ impl Slots {
 
     /// Puts a run with this need on these devices into a free slot.
     pub(super) fn occupy(&mut self, run: SlotRun, need: ChunkNeed, devices: Vec<u32>) -> SlotIndex {
-        // Runs with and without a memory limit are in different control groups, so a slot that changes between them
-        // needs a new process.
+        // Runs with and without a memory limit are in different control groups, so a slot that
+        // changes between them needs a new process.
         let mut free = (0..self.runs.len()).filter(|slot| self.runs[*slot].is_none());
         let alike = free
             .clone()

@@ -1,10 +1,12 @@
 //! A worker that is told to stop returns its chunks, so that they run again without using a retry.
 //!
-//! A batch system sends SIGTERM to the programs too, perhaps first, and a program may answer it with exit code 0. So
-//! the results of the last moments are not trusted: they are held back for `RESULT_HOLD`, and returned as well.
+//! A batch system sends SIGTERM to the programs too, perhaps first, and a program may answer it
+//! with exit code 0. So the results of the last moments are not trusted: they are held back for
+//! `RESULT_HOLD`, and returned as well.
 //!
-//! A worker that reaches its own end first ends its runs with a cause of their own, so that the masters can count how
-//! often that happens to a chunk. Then it stops like any other. So does a guest that is no longer needed.
+//! A worker that reaches its own end first ends its runs with a cause of their own, so that the
+//! masters can count how often that happens to a chunk. Then it stops like any other. So does a
+//! guest that is no longer needed.
 
 use wire::{Cause, Duration, FixedPart, Instant, Inventory, PeerId};
 
@@ -133,12 +135,13 @@ impl Worker {
         self.is_stopping = true;
         self.send_credit(0, &[], now, actions);
         self.return_runs(|_| true, now, actions);
-        // Results that are on their way would be lost to a chunk that is returned at once. Programs that save their
-        // state quickly also get it to their next attempts.
+        // Results that are on their way would be lost to a chunk that is returned at once. Programs
+        // that save their state quickly also get it to their next attempts.
         self.timers.set(Timer::Return, now + RETURN_DELAY_MAX);
     }
 
-    /// Returns the chunks that run in the selected slots, or whose results from there are held back.
+    /// Returns the chunks that run in the selected slots, or whose results from there are held
+    /// back.
     pub(super) fn return_runs(
         &mut self,
         is_selected: impl Fn(SlotIndex) -> bool,
@@ -180,8 +183,8 @@ impl Worker {
         }
     }
 
-    /// Lets the load balancers assign all chunks of this worker elsewhere, and ends the exchange with them. The
-    /// remains of the runs still go to the masters.
+    /// Lets the load balancers assign all chunks of this worker elsewhere, and ends the exchange
+    /// with them. The remains of the runs still go to the masters.
     pub(super) fn return_all(&mut self, actions: &mut Vec<Action>) {
         actions.extend(
             self.stopped_notices()

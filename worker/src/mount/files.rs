@@ -1,8 +1,8 @@
 //! Answers the kernel's lookups, opens and reads, independently of the FUSE library.
 //!
-//! Names and attributes are answered from memory. If a file is complete in the cache, the kernel reads the cache file
-//! directly where possible (passthrough). Otherwise the worker reads the bytes and sends them to the kernel, which
-//! caches them.
+//! Names and attributes are answered from memory. If a file is complete in the cache, the kernel
+//! reads the cache file directly where possible (passthrough). Otherwise the worker reads the bytes
+//! and sends them to the kernel, which caches them.
 
 mod lookup;
 
@@ -31,8 +31,8 @@ use crate::listing::{Listing, StoredReader};
 use crate::lock;
 use crate::supply::{Block, CachePin, FileCache, InputError, Supplied, Supplier};
 
-/// Time limit for opening a file and for looking up a file by id. It is short because a process cannot be killed while
-/// it waits for either.
+/// Time limit for opening a file and for looking up a file by id. It is short because a process
+/// cannot be killed while it waits for either.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of closed files that stay registered for passthrough, which makes the next open cheaper.
 const KEPT_MAX: usize = 1024;
@@ -68,14 +68,16 @@ pub enum Missed {
     Job(JobId),
 }
 
-/// The state of the mounted file system. It outlives the connection to the kernel, which may be replaced.
+/// The state of the mounted file system. It outlives the connection to the kernel, which may be
+/// replaced.
 pub(super) struct FileServer<K: Kernel> {
     inodes: RwLock<InodeTable>,
     cache: Arc<dyn FileCache>,
     supplier: Supplier,
     /// Time limit of a read.
     read_timeout: Duration,
-    /// Processes and jobs that missed an input or may have read wrong data. Bounded by the current runs and jobs.
+    /// Processes and jobs that missed an input or may have read wrong data. Bounded by the current
+    /// runs and jobs.
     pub(super) missed: Mutex<BTreeMap<Missed, InputError>>,
     waiting: WaitingRequests,
     /// The number of evictions when the idle files were last closed.
@@ -94,15 +96,16 @@ struct OpenFiles<K: Kernel> {
     by_inode: BTreeMap<u64, Arc<Mutex<OpenInode<K>>>>,
     /// Files that are registered for passthrough but not open.
     idle: IdleFiles,
-    /// Inodes whose pages in the kernel's cache may be wrong. The next open makes the kernel drop them.
+    /// Inodes whose pages in the kernel's cache may be wrong. The next open makes the kernel drop
+    /// them.
     changed: BTreeSet<u64>,
 }
 
 /// A file that can use passthrough.
 struct OpenInode<K: Kernel> {
     counts: OpenCounts,
-    /// The cache file that is registered for passthrough, and its device and inode. All opens share it, because the
-    /// kernel accepts only one backing file per inode.
+    /// The cache file that is registered for passthrough, and its device and inode. All opens share
+    /// it, because the kernel accepts only one backing file per inode.
     backing: Option<(K::Backing, FileNumber)>,
 }
 
@@ -168,8 +171,8 @@ impl<K: Kernel> FileServer<K> {
         self.inodes.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that a program is about to receive an error for the file. `reader` is the process id reported by the
-    /// kernel.
+    /// Records that a program is about to receive an error for the file. `reader` is the process id
+    /// reported by the kernel.
     fn failed(&self, file: FileId, reader: u32, error: InputError) {
         tracing::error!(%file, %error, "cannot read an input");
         Counts::add(&self.counts.failed, 1);
@@ -199,7 +202,8 @@ impl<K: Kernel> FileServer<K> {
             .fail_slow(|reader| is_ending(reader) || is_in_ending_slot(reader));
     }
 
-    /// Closes all cache files that are registered for passthrough but not open, so that evicting them frees disk space.
+    /// Closes all cache files that are registered for passthrough but not open, so that evicting
+    /// them frees disk space.
     pub(super) fn close_idle_files(&self) {
         let mut open = lock(&self.open);
         while let Some(inode) = open.idle.pop_over(0) {
@@ -251,8 +255,8 @@ impl<K: Kernel> FileServer<K> {
             .for_each(|open_file| self.check_for_change(open_file));
     }
 
-    /// Fails the jobs that use a file if it has changed since it was opened. Skips verified files that are read through
-    /// the worker, because each of their reads makes this check.
+    /// Fails the jobs that use a file if it has changed since it was opened. Skips verified files
+    /// that are read through the worker, because each of their reads makes this check.
     fn check_for_change(&self, open_file: &OpenFile) {
         let Some((cached, observation)) = &open_file.cached else {
             return;
@@ -265,7 +269,8 @@ impl<K: Kernel> FileServer<K> {
         let file = open_file.content.file;
         let jobs: Vec<Missed> = self.inodes().jobs_with(file).map(Missed::Job).collect();
         {
-            // Set the flag and record the jobs under one lock: a thread that sees the flag must also see the jobs.
+            // Set the flag and record the jobs under one lock: a thread that sees the flag must
+            // also see the jobs.
             let mut missed = lock(&self.missed);
             if open_file.is_changed.swap(true, Ordering::Relaxed) {
                 return;
@@ -347,7 +352,8 @@ impl<K: Kernel> FileServer<K> {
         let mut mode = open_inode.counts.decide(facts);
         if mode == OpenMode::Wait {
             drop(open_inode);
-            // An open file of this size stays in the cache, so it must not take the last space of other runs.
+            // An open file of this size stays in the cache, so it must not take the last space of
+            // other runs.
             if let Some(why) = self.cache.overflow() {
                 self.failed(content.file, reader, why.into());
                 return K::fail_open(reply, libc::EIO);
@@ -424,8 +430,8 @@ impl<K: Kernel> FileServer<K> {
         let reply = self
             .waiting
             .add(reader, reply, |reply| K::fail_open(reply, libc::EIO));
-        // Use a new thread, so that this one can answer other programs meanwhile. If the thread cannot be started, the
-        // program gets an error.
+        // Use a new thread, so that this one can answer other programs meanwhile. If the thread
+        // cannot be started, the program gets an error.
         let started = thread::Builder::new()
             .name("restoring".into())
             .spawn(move || {
@@ -516,8 +522,8 @@ impl<K: Kernel> FileServer<K> {
     }
 
     pub(super) fn release(&self, number: u64) {
-        // Check the file before removing it from the list. A concurrent `check_open_files` must either still find the
-        // file or see the outcome of this check.
+        // Check the file before removing it from the list. A concurrent `check_open_files` must
+        // either still find the file or see the outcome of this check.
         let open_file = lock(&self.open).files.get(&number).cloned();
         open_file
             .iter()
@@ -764,7 +770,8 @@ impl<K: Kernel> OpenFiles<K> {
 
     /// Forgets a file that is not open.
     fn remove_unused(&mut self, inode: u64) {
-        // If another thread holds a reference, it is about to open or close the file and will call this again.
+        // If another thread holds a reference, it is about to open or close the file and will call
+        // this again.
         let open_inode = self.by_inode.get_mut(&inode).and_then(Arc::get_mut);
         let open_inode = open_inode
             .map(|open_inode| open_inode.get_mut().unwrap_or_else(PoisonError::into_inner));

@@ -4,21 +4,22 @@
 //! 1 /                    2 by-id/<file uuid>          3 job/<job uuid>/<path of an input>
 //! ```
 //!
-//! Inputs that programs find in their working directory have paths that begin with `zg/work/`: the directory `zg` is
-//! the lower layer of an overlay at `/zg`.
+//! Inputs that programs find in their working directory have paths that begin with `zg/work/`: the
+//! directory `zg` is the lower layer of an overlay at `/zg`.
 //!
-//! The kernel may cache names and pages indefinitely, so an inode number refers to the same content for the lifetime of
-//! the process. A file has one number for each way of showing it (whole or a piece, executable or not). Jobs that share
-//! a file share its number, and with it the kernel's cached pages. A tree (an input directory) has a range of
-//! consecutive numbers, one for each entry. Only its large files are numbered separately, like plain files. Directories
-//! of jobs always get new numbers.
+//! The kernel may cache names and pages indefinitely, so an inode number refers to the same content
+//! for the lifetime of the process. A file has one number for each way of showing it (whole or a
+//! piece, executable or not). Jobs that share a file share its number, and with it the kernel's
+//! cached pages. A tree (an input directory) has a range of consecutive numbers, one for each
+//! entry. Only its large files are numbered separately, like plain files. Directories of jobs
+//! always get new numbers.
 //!
-//! Programs run as the Unix user of their account, and this user must own the inputs. The kernel keeps only one owner
-//! per inode, so each owner needs different inode numbers: the upper bits of the numbers passed to the kernel hold an
-//! index into the list of owners.
+//! Programs run as the Unix user of their account, and this user must own the inputs. The kernel
+//! keeps only one owner per inode, so each owner needs different inode numbers: the upper bits of
+//! the numbers passed to the kernel hold an index into the list of owners.
 //!
-//! A directory can have only one parent in the kernel, which would move it back and forth between the jobs that share
-//! it. So the numbers of directories also hold the number of the job's view.
+//! A directory can have only one parent in the kernel, which would move it back and forth between
+//! the jobs that share it. So the numbers of directories also hold the number of the job's view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -39,7 +40,8 @@ const FIRST: u64 = 16;
 /// Bit position of the owner index in the inode numbers passed to the kernel.
 const OWNER_SHIFT: u32 = 48;
 
-/// Bit position of the view, and the number of views. If more jobs are published, some share a view.
+/// Bit position of the view, and the number of views. If more jobs are published, some share a
+/// view.
 const VIEW_SHIFT: u32 = 38;
 const VIEWS: u64 = 1 << (OWNER_SHIFT - VIEW_SHIFT);
 const VIEW_BITS: u64 = (VIEWS - 1) << VIEW_SHIFT;
@@ -91,8 +93,9 @@ enum Inode {
         /// `None` if no job currently uses the tree.
         shown: Option<TreeInodes>,
     },
-    /// The results of an array job. The inode numbers that follow belong to the directories of its chunks. Their
-    /// contents are in trees, one per page of the listing, and a page is added when a program first accesses it.
+    /// The results of an array job. The inode numbers that follow belong to the directories of its
+    /// chunks. Their contents are in trees, one per page of the listing, and a page is added when a
+    /// program first accesses it.
     Listing {
         listing: Arc<Listing>,
         pages: BTreeMap<u32, u64>,
@@ -137,7 +140,8 @@ struct JobInodes {
     files: BTreeSet<FileId>,
 }
 
-/// All visible inodes. The numbers of files and trees that are no longer visible are kept for reuse.
+/// All visible inodes. The numbers of files and trees that are no longer visible are kept for
+/// reuse.
 #[derive(Debug)]
 pub struct InodeTable {
     next: u64,
@@ -179,7 +183,8 @@ impl InodeTable {
         }
     }
 
-    /// Adds the inputs of a job that has none yet, on top of those of `base`. They belong to the user `owner`.
+    /// Adds the inputs of a job that has none yet, on top of those of `base`. They belong to the
+    /// user `owner`.
     pub fn publish(
         &mut self,
         job: JobId,
@@ -237,7 +242,8 @@ impl InodeTable {
         }
 
         let position = self.owner_index(owner);
-        // Its root needs a new number even if nothing was added: the kernel may remember the old one.
+        // Its root needs a new number even if nothing was added: the kernel may remember the old
+        // one.
         self.children_of(&mut root);
         let bits = (position as u64) << OWNER_SHIFT | self.next_view() << VIEW_SHIFT;
         let inode = self.number(root, &mut directories) | bits;
@@ -338,7 +344,8 @@ impl InodeTable {
         inodes.files
     }
 
-    /// Returns the listing and the page that contain this chunk directory, or `None` if there is nothing left to list.
+    /// Returns the listing and the page that contain this chunk directory, or `None` if there is
+    /// nothing left to list.
     pub fn unlisted(&self, inode: u64) -> Option<(Arc<Listing>, u32)> {
         let (_, inode) = split(inode);
         let (base, Inode::Listing { listing, pages }) = self.inodes.range(..=inode).next_back()?
@@ -349,7 +356,8 @@ impl InodeTable {
         (!pages.contains_key(&page)).then(|| (listing.clone(), page))
     }
 
-    /// Returns the listing that contains this sparse result, among those of the user who owns `inode`.
+    /// Returns the listing that contains this sparse result, among those of the user who owns
+    /// `inode`.
     pub fn listing_with(&self, inode: u64, file: FileId) -> Option<Arc<Listing>> {
         let jobs = self
             .jobs
@@ -366,7 +374,8 @@ impl InodeTable {
             .cloned()
     }
 
-    /// Adds the page that contains the chunk directory `inode`. Does nothing if the job was removed meanwhile.
+    /// Adds the page that contains the chunk directory `inode`. Does nothing if the job was removed
+    /// meanwhile.
     pub fn add_page(&mut self, inode: u64, page: u32, tree: Arc<InputTree>) {
         let (_, inode) = split(inode);
         let Some((base, Inode::Listing { .. })) = self.inodes.range(..=inode).next_back() else {
@@ -525,8 +534,8 @@ impl InodeTable {
         }
     }
 
-    /// Calls `add` for each entry of a directory, starting at position `from`, until `add` returns true to indicate
-    /// that its buffer is full. Returns false if the inode is not a directory.
+    /// Calls `add` for each entry of a directory, starting at position `from`, until `add` returns
+    /// true to indicate that its buffer is full. Returns false if the inode is not a directory.
     pub fn entries(
         &self,
         inode: u64,
@@ -536,7 +545,8 @@ impl InodeTable {
         let from = usize::try_from(from).unwrap_or(usize::MAX);
         let (owner, inode) = split(inode);
         let mut add = |at: usize, name: &[u8], child: u64| {
-            // A child inherits the owner bits of its parent. The numbers of job directories already include theirs.
+            // A child inherits the owner bits of its parent. The numbers of job directories already
+            // include theirs.
             let Some(attr) = self.attr(owner | child) else {
                 return false;
             };
@@ -676,7 +686,8 @@ impl InodeTable {
         inode
     }
 
-    /// Returns the inode number for this combination of content, mode and time, allocating it if it is new.
+    /// Returns the inode number for this combination of content, mode and time, allocating it if it
+    /// is new.
     fn file_inode(&mut self, content: Content, mode: u32, modified: EntryTime) -> u64 {
         let key = (content.file, content.offset, content.length, mode, modified);
         let Some(inode) = self.files.get(&key).copied() else {

@@ -148,8 +148,8 @@ impl InputTree {
             } else {
                 entry.length()
             },
-            // Always give the owner write access. The mount is read-only, but programs see these permissions through a
-            // writable overlay.
+            // Always give the owner write access. The mount is read-only, but programs see these
+            // permissions through a writable overlay.
             mode: entry.mode()
                 | if entry.kind() == EntryKind::Directory {
                     0o700

@@ -24,7 +24,8 @@ use crate::lock;
 const READ_AHEAD_KIB: u32 = 1024;
 /// Interval of heartbeats to the watchdog.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of heartbeats that the supply thread may leave unanswered before the worker counts as stopped.
+/// Number of heartbeats that the supply thread may leave unanswered before the worker counts as
+/// stopped.
 const HEARTBEATS_MISSED_MAX: u64 = 3;
 /// Number of times that mounting is retried if the mount point was just removed.
 const TRIES_MAX: u32 = 8;
@@ -136,7 +137,8 @@ impl Keeper {
         set_readahead(&source);
 
         self.mounts += 1;
-        // If the descriptor cannot be cloned, the mount cannot be monitored, so it is reported as absent.
+        // If the descriptor cannot be cloned, the mount cannot be monitored, so it is reported as
+        // absent.
         *lock(&self.current) = connection.device().ok().map(|device| CurrentMount {
             number: self.mounts,
             device,
@@ -197,8 +199,8 @@ impl Keeper {
 
             match &mut self.mounted {
                 Some((_, watchdog)) => {
-                    // If the supply thread is stuck, programs hang as if the worker were stopped. Withhold the
-                    // heartbeat, so that the watchdog unmounts.
+                    // If the supply thread is stuck, programs hang as if the worker were stopped.
+                    // Withhold the heartbeat, so that the watchdog unmounts.
                     let is_stuck = self.server.supplier().send_heartbeat() >= HEARTBEATS_MISSED_MAX;
                     if !is_stuck && !watchdog.send_heartbeat() {
                         tracing::error!("the watchdog of the mount has exited: starting another");
@@ -213,7 +215,8 @@ impl Keeper {
                     }
                 }
                 None => {
-                    // The loss of the mount was logged as an error above, so failed retries are only debug messages.
+                    // The loss of the mount was logged as an error above, so failed retries are
+                    // only debug messages.
                     if let Err(error) = self.mount_and_watch() {
                         tracing::debug!(%error, "cannot mount yet");
                     }

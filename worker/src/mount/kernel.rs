@@ -5,8 +5,9 @@ use std::io;
 
 use super::input::Attr;
 
-/// Replies to kernel requests that may take time. Each request gets exactly one reply, from any thread, and the
-/// requesting program waits for it. Errors are system error numbers such as `libc::EIO`.
+/// Replies to kernel requests that may take time. Each request gets exactly one reply, from any
+/// thread, and the requesting program waits for it. Errors are system error numbers such as
+/// `libc::EIO`.
 pub(super) trait Kernel: Sized + 'static {
     /// A cache file that the kernel reads directly until this is dropped.
     type Backing: Send + Sync;
@@ -19,8 +20,8 @@ pub(super) trait Kernel: Sized + 'static {
 
     /// Registers a cache file with the kernel for passthrough.
     fn register_backing(reply: &Self::OpenReply, file: &File) -> io::Result<Self::Backing>;
-    /// Replies that the file is open and will be read through the worker. With `keeps_pages`, the kernel keeps the
-    /// pages of the file that it has cached.
+    /// Replies that the file is open and will be read through the worker. With `keeps_pages`, the
+    /// kernel keeps the pages of the file that it has cached.
     fn opened(reply: Self::OpenReply, handle: u64, keeps_pages: bool);
     /// Answers that the file is open and that the kernel reads the cache file directly.
     fn opened_passthrough(reply: Self::OpenReply, handle: u64, backing: &Self::Backing);

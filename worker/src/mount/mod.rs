@@ -1,9 +1,11 @@
-//! A read-only file system that shows the inputs of jobs under their names, and any stored file under its id.
+//! A read-only file system that shows the inputs of jobs under their names, and any stored file
+//! under its id.
 //!
-//! While the file system is mounted, every process that accesses it waits for an answer from this worker. If the worker
-//! is killed or stopped, a watchdog process (`crate::watch`) unmounts it. A keeper thread sends the watchdog a
-//! heartbeat each second, and mounts again if another process has unmounted the file system. Threads of the worker
-//! never access paths below the mount, since they could wait for themselves.
+//! While the file system is mounted, every process that accesses it waits for an answer from this
+//! worker. If the worker is killed or stopped, a watchdog process (`crate::watch`) unmounts it. A
+//! keeper thread sends the watchdog a heartbeat each second, and mounts again if another process
+//! has unmounted the file system. Threads of the worker never access paths below the mount, since
+//! they could wait for themselves.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -38,8 +40,8 @@ pub use keeper::{MountError, MountSettings};
 pub use policy::AWAITED_SIZE_MAX;
 use session::Fuser;
 
-/// Number of withdrawn jobs that may be queued for the keeper. If the queue is full, a job's name stays in the kernel's
-/// cache until the job is published again.
+/// Number of withdrawn jobs that may be queued for the keeper. If the queue is full, a job's name
+/// stays in the kernel's cache until the job is published again.
 const WITHDRAWN_MAX: usize = 4096;
 
 /// The mounted file system. Dropping it unmounts.
@@ -86,8 +88,8 @@ impl Mount {
         &self.path
     }
 
-    /// Returns the number of the current mount, counted from 1. Returns `None` if nothing is mounted: programs would
-    /// find no inputs.
+    /// Returns the number of the current mount, counted from 1. Returns `None` if nothing is
+    /// mounted: programs would find no inputs.
     pub fn current(&self) -> Option<u64> {
         let current = lock(&self.current);
         let mount = current.as_ref()?;
@@ -99,19 +101,21 @@ impl Mount {
         (events == Ok(0)).then_some(mount.number)
     }
 
-    /// Checks whether any open file has changed since it was opened. `take_missed` returns the affected jobs.
+    /// Checks whether any open file has changed since it was opened. `take_missed` returns the
+    /// affected jobs.
     pub fn check_open_files(&self) {
         self.server.check_open_files();
     }
 
-    /// Returns the processes and jobs that could not read an input, or may have read wrong data, since the last call.
-    /// Each is recorded before its program receives the error.
+    /// Returns the processes and jobs that could not read an input, or may have read wrong data,
+    /// since the last call. Each is recorded before its program receives the error.
     pub fn take_missed(&self) -> BTreeMap<Missed, InputError> {
         std::mem::take(&mut lock(&self.server.missed))
     }
 
-    /// Fails the reads that wait for storage although their programs are to end: those of killed processes, and those
-    /// below these children of the worker. A read fails if it has waited since the previous call.
+    /// Fails the reads that wait for storage although their programs are to end: those of killed
+    /// processes, and those below these children of the worker. A read fails if it has waited since
+    /// the previous call.
     pub fn fail_reads_of_ending(&self, slot_processes: &[u32]) {
         self.server.fail_reads_of_ending(slot_processes);
     }
@@ -126,9 +130,9 @@ impl Mount {
         self.server.counts()
     }
 
-    /// Shows the inputs of a job as files of the user `owner`, replacing earlier ones. They are added to those of
-    /// `base`, which must stay published meanwhile. Must not be called on the main loop or on a thread that answers the
-    /// kernel.
+    /// Shows the inputs of a job as files of the user `owner`, replacing earlier ones. They are
+    /// added to those of `base`, which must stay published meanwhile. Must not be called on the
+    /// main loop or on a thread that answers the kernel.
     pub fn publish(
         &self,
         job: JobId,

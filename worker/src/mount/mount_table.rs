@@ -1,7 +1,8 @@
 //! Finds and unmounts file systems of this node, including those left by a killed worker.
 //!
-//! Accessing a mount whose worker is dead fails or hangs. Therefore the kernel's list of mounts is used, and no path
-//! on a mount is accessed. A forced unmount fails all waiting requests; a lazy one succeeds while files are open.
+//! Accessing a mount whose worker is dead fails or hangs. Therefore the kernel's list of mounts is
+//! used, and no path on a mount is accessed. A forced unmount fails all waiting requests; a lazy
+//! one succeeds while files are open.
 
 use std::fs;
 use std::io;
@@ -95,8 +96,8 @@ fn listed() -> io::Result<Vec<WorkerMount>> {
     Ok(parse(&fs::read("/proc/self/mountinfo")?))
 }
 
-/// Parses lines such as `36 35 0:98 / /mnt rw,noatime shared:1 - fuse.zg ziggurat:… rw`. Returns the latest mount
-/// first.
+/// Parses lines such as `36 35 0:98 / /mnt rw,noatime shared:1 - fuse.zg ziggurat:… rw`. Returns
+/// the latest mount first.
 fn parse(mounts: &[u8]) -> Vec<WorkerMount> {
     let line = |line: &[u8]| {
         let mut fields = line.split(|byte| *byte == b' ');

@@ -1,17 +1,19 @@
-//! Decides how a file is opened: with kernel passthrough, where the kernel reads the cache file directly, or cached,
-//! where it is read through the worker and the kernel's page cache.
+//! Decides how a file is opened: with kernel passthrough, where the kernel reads the cache file
+//! directly, or cached, where it is read through the worker and the kernel's page cache.
 //!
-//! While a file is open in one mode, the kernel rejects opens in the other mode with an error. Therefore open files
-//! are counted, and a file whose last blocks arrive while it is being read stays in cached mode until its last reader
-//! has closed it.
+//! While a file is open in one mode, the kernel rejects opens in the other mode with an error.
+//! Therefore open files are counted, and a file whose last blocks arrive while it is being read
+//! stays in cached mode until its last reader has closed it.
 
 use std::collections::BTreeMap;
 
 use wire::limit::MIB;
 
-/// Files up to this size are opened in cached mode: opening them for passthrough takes longer than reading them.
+/// Files up to this size are opened in cached mode: opening them for passthrough takes longer than
+/// reading them.
 pub const SMALL_SIZE_MAX: u64 = 64 * 1024;
-/// Opening a file up to this size waits until the whole file is fetched, so that passthrough can be used.
+/// Opening a file up to this size waits until the whole file is fetched, so that passthrough can be
+/// used.
 pub const AWAITED_SIZE_MAX: u64 = 8 * MIB as u64;
 
 /// The properties of a file that determine its open mode.
@@ -30,7 +32,8 @@ pub struct FileFacts {
 }
 
 impl FileFacts {
-    /// Returns true if the file may use passthrough once it is complete and not open in cached mode.
+    /// Returns true if the file may use passthrough once it is complete and not open in cached
+    /// mode.
     pub fn can_pass_through(&self) -> bool {
         self.allows_passthrough && !self.is_piece && self.length > SMALL_SIZE_MAX
     }

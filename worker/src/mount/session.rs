@@ -25,15 +25,15 @@ use super::inodes::JOBS;
 use super::input::Attr;
 use super::kernel::Kernel;
 
-/// How long the kernel may cache names and attributes. Visible files never change, and removed names are invalidated
-/// explicitly.
+/// How long the kernel may cache names and attributes. Visible files never change, and removed
+/// names are invalidated explicitly.
 const TTL: Duration = Duration::from_secs(365 * 86_400);
 /// Number of threads that answer the kernel.
 const THREADS: usize = 3;
 /// Maximum number of background requests, such as readahead.
 const BACKGROUND_MAX: u16 = 64;
-/// Maximum stacking depth of file systems for passthrough. With 1, the cache directory must not be on a stacked file
-/// system such as an overlay.
+/// Maximum stacking depth of file systems for passthrough. With 1, the cache directory must not be
+/// on a stacked file system such as an overlay.
 const STACK_DEPTH: u32 = 1;
 
 /// The `fuser` implementation of the kernel interface.
@@ -337,7 +337,8 @@ impl FuseConnection {
         self.session.guard.is_finished()
     }
 
-    /// Returns a descriptor on which `poll` reports an error once the kernel has closed the connection.
+    /// Returns a descriptor on which `poll` reports an error once the kernel has closed the
+    /// connection.
     pub(super) fn device(&self) -> io::Result<OwnedFd> {
         self.device.try_clone()
     }

@@ -1,7 +1,7 @@
 //! Requests of the kernel that wait for storage.
 //!
-//! They may wait for minutes, and a process cannot be killed while the worker has not answered its request. So the
-//! requests of processes that are to end are failed early.
+//! They may wait for minutes, and a process cannot be killed while the worker has not answered its
+//! request. So the requests of processes that are to end are failed early.
 
 use std::sync::{Arc, Mutex, Weak};
 
@@ -63,7 +63,8 @@ impl WaitingRequests {
         shared
     }
 
-    /// Fails the requests that have waited since the previous call, if `is_ending` is true for their process.
+    /// Fails the requests that have waited since the previous call, if `is_ending` is true for
+    /// their process.
     pub(super) fn fail_slow(&self, is_ending: impl Fn(u32) -> bool) {
         let mut slow = Vec::new();
         lock(&self.0).retain_mut(|request| {

@@ -22,8 +22,8 @@
 //! trash/<n>                   files to be deleted
 //! ```
 //!
-//! Only the identity, the cache, the volumes and the outputs of interrupted runs survive a restart. Everything else is
-//! deleted at the next start.
+//! Only the identity, the cache, the volumes and the outputs of interrupted runs survive a restart.
+//! Everything else is deleted at the next start.
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
@@ -71,8 +71,8 @@ impl Directory {
         }
     }
 
-    /// Deletes leftovers of the previous process and creates the directories. The path becomes absolute, because
-    /// programs see it.
+    /// Deletes leftovers of the previous process and creates the directories. The path becomes
+    /// absolute, because programs see it.
     pub(super) fn open(root: &Path) -> io::Result<Self> {
         let directory = Self {
             root: root.canonicalize()?,
@@ -96,8 +96,9 @@ impl Directory {
         fs::create_dir_all(directory.volumes())?;
         fs::create_dir_all(directory.cache())?;
 
-        // Keep other users out. They must not read the files of jobs, nor change them while root works on them, and a
-        // program that runs as root in a container could leave setuid programs there.
+        // Keep other users out. They must not read the files of jobs, nor change them while root
+        // works on them, and a program that runs as root in a container could leave setuid programs
+        // there.
         for private in [
             "cache", "images", "jobs", "volumes", "slot", "outbox", "previous", "trash", "software",
         ] {
@@ -118,8 +119,8 @@ impl Directory {
         self.root.join("jobs").join(job.to_string())
     }
 
-    /// Directory with the job's input files. The worker must not access it, because it may be on the worker's own
-    /// mount.
+    /// Directory with the job's input files. The worker must not access it, because it may be on
+    /// the worker's own mount.
     pub(super) fn files(&self, job: JobId) -> PathBuf {
         let mounted = self
             .mount
@@ -191,8 +192,9 @@ impl Directory {
     }
 }
 
-/// Returns the path of an input relative to `Directory::files`. Inputs appear in the working directory, except for
-/// those that the client has put below `.zg`, such as standard input and software.
+/// Returns the path of an input relative to `Directory::files`. Inputs appear in the working
+/// directory, except for those that the client has put below `.zg`, such as standard input and
+/// software.
 pub(super) fn place_of(path: &[u8]) -> Vec<u8> {
     match path {
         [] => WORK_PLACE.to_vec(),
@@ -204,10 +206,12 @@ pub(super) fn place_of(path: &[u8]) -> Vec<u8> {
 /// The working directory, relative to `Directory::files`.
 pub(super) const WORK_PLACE: &[u8] = b"zg/work";
 
-/// Maximum number of directory entries visited to estimate the size of a tree. A tree with more is large anyway.
+/// Maximum number of directory entries visited to estimate the size of a tree. A tree with more is
+/// large anyway.
 const HELD_ENTRIES_MAX: usize = 100_000;
 
-/// Estimates the disk space of a directory tree, in bytes. The size of a file is divided among its hard links.
+/// Estimates the disk space of a directory tree, in bytes. The size of a file is divided among its
+/// hard links.
 pub(super) fn held_by_tree(path: &Path) -> u64 {
     let Ok(root) = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()) else {
         return 0;
@@ -217,7 +221,8 @@ pub(super) fn held_by_tree(path: &Path) -> u64 {
     let mut waiting = vec![PathBuf::from(".")];
     let mut seen = 0;
     while let Some(path) = waiting.pop() {
-        // A running program may replace a directory with a link. Unreadable and vanished directories count as empty.
+        // A running program may replace a directory with a link. Unreadable and vanished
+        // directories count as empty.
         let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
         let resolve = ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
         let Ok(directory) = openat2(&root, &path, flags, Mode::empty(), resolve) else {
@@ -265,7 +270,8 @@ pub(super) fn make_empty(path: &Path, sweeper: &mut Sweeper) -> io::Result<()> {
     fs::create_dir(path)
 }
 
-/// Like `make_empty`, but deletes immediately instead of moving to the trash, which may fail on a full disk.
+/// Like `make_empty`, but deletes immediately instead of moving to the trash, which may fail on a
+/// full disk.
 pub(super) fn make_empty_now(path: &Path) -> io::Result<()> {
     remove_tree(path)?;
     fs::create_dir_all(path)

@@ -1,7 +1,9 @@
-//! Monitors free disk space, so that the run that uses the most can be killed before the disk is full.
+//! Monitors free disk space, so that the run that uses the most can be killed before the disk is
+//! full.
 //!
-//! A program may write any number of files anywhere, and `RLIMIT_FSIZE` would also limit its files on other disks.
-//! Therefore free space is measured, more often the less there is. One measurement takes about a microsecond.
+//! A program may write any number of files anywhere, and `RLIMIT_FSIZE` would also limit its files
+//! on other disks. Therefore free space is measured, more often the less there is. One measurement
+//! takes about a microsecond.
 
 use std::path::PathBuf;
 
@@ -51,7 +53,8 @@ impl DiskMonitor {
 }
 
 impl Shell {
-    /// Measures the free disk space, and reports to the core what fills the disk if there is too little.
+    /// Measures the free disk space, and reports to the core what fills the disk if there is too
+    /// little.
     pub(super) fn check_disk(&mut self) -> Result<(), ShellError> {
         let was_low = self.disk.is_low();
         self.disk.measure(self.now);

@@ -1,7 +1,7 @@
 //! The inputs of programs: how they are fetched, cached and shown.
 //!
-//! Helper threads (stagers) prepare the files of a job before its first run, and those of a single run before it
-//! starts. The contents of mounted files are fetched when a program reads them.
+//! Helper threads (stagers) prepare the files of a job before its first run, and those of a single
+//! run before it starts. The contents of mounted files are fetched when a program reads them.
 
 pub(super) mod cache;
 mod deleted;
@@ -75,7 +75,8 @@ pub(super) struct InputState {
 }
 
 impl InputState {
-    /// Opens the cache, mounts the inputs, notes the mount point in the directory, and starts the stagers.
+    /// Opens the cache, mounts the inputs, notes the mount point in the directory, and starts the
+    /// stagers.
     pub(super) fn open(
         startup: &mut Startup<'_>,
         runtime: Result<ContainerRuntime, NoRuntime>,
@@ -98,8 +99,8 @@ impl InputState {
         };
         let mounted = Mounted(mount.clone());
         if mount.is_some() {
-            // Read the files of local storage nodes in place only if inputs are mounted. Otherwise a program could
-            // write to the store through a hard link.
+            // Read the files of local storage nodes in place only if inputs are mounted. Otherwise
+            // a program could write to the store through a hard link.
             cache.store.borrow_from(&config.storage_dirs);
         }
         directory.mount = mount.as_ref().map(|mount| mount.path().to_owned());
@@ -186,7 +187,8 @@ impl InputState {
             .then_some(self.reads_checked_at + READS_CHECK_INTERVAL)
     }
 
-    /// Fails the reads of programs that are to end. `ending` has the process ids of their slot processes.
+    /// Fails the reads of programs that are to end. `ending` has the process ids of their slot
+    /// processes.
     pub(super) fn fail_reads(&mut self, ending: &[u32], now: Instant) {
         self.reads_checked_at = now;
         if let Some(mount) = &self.mount {

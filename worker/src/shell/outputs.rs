@@ -1,4 +1,5 @@
-//! The outputs of programs: how they are collected from slots, wait in the outbox, and are uploaded.
+//! The outputs of programs: how they are collected from slots, wait in the outbox, and are
+//! uploaded.
 
 pub(super) mod collect;
 pub(super) mod left;
@@ -38,7 +39,8 @@ pub(super) struct OutputState {
 }
 
 impl OutputState {
-    /// Starts the helper threads. Also returns the runs that the earlier process of this worker left.
+    /// Starts the helper threads. Also returns the runs that the earlier process of this worker
+    /// left.
     pub(super) fn start(
         startup: &Startup<'_>,
         cache: Arc<Cache>,

@@ -98,7 +98,8 @@ impl RunState {
     }
 }
 
-/// Returns the numbers of the CPUs that programs may use: the `chosen` ones, or else all that this process may use.
+/// Returns the numbers of the CPUs that programs may use: the `chosen` ones, or else all that this
+/// process may use.
 pub(super) fn usable_cpus(chosen: &[u32]) -> io::Result<Vec<u32>> {
     let usable = sched_getaffinity(None)?;
     let usable: Vec<u32> = (0..CpuSet::MAX_CPU)
@@ -117,8 +118,8 @@ pub(super) fn usable_cpus(chosen: &[u32]) -> io::Result<Vec<u32>> {
     })
 }
 
-/// Returns the cluster's files and directories on this machine, which the sandbox hides. Programs must not see keys or
-/// the files of other jobs.
+/// Returns the cluster's files and directories on this machine, which the sandbox hides. Programs
+/// must not see keys or the files of other jobs.
 fn hidden_paths(startup: &Startup<'_>) -> Vec<PathBuf> {
     let Startup {
         config, directory, ..

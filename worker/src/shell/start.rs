@@ -43,7 +43,8 @@ pub(super) fn open_endpoint(
 }
 
 impl Shell {
-    /// Finds out what this machine offers, starts the slots and the helper threads, and prints that the worker is ready.
+    /// Finds out what this machine offers, starts the slots and the helper threads, and prints that
+    /// the worker is ready.
     pub(super) fn open(
         mut startup: Startup<'_>,
         mut endpoint: Endpoint,
@@ -59,8 +60,8 @@ impl Shell {
         let bound = endpoint.bound().first().cloned().unwrap_or_default();
         let control = announcer.endpoint(config.endpoint.as_deref(), &bound);
 
-        // Open the control groups first. That kills the processes left by an earlier worker, which could otherwise still
-        // start a container.
+        // Open the control groups first. That kills the processes left by an earlier worker, which
+        // could otherwise still start a container.
         let groups = open_groups(config, node);
         let runtime = find_runtime(config, node);
         let containers = runtime.as_ref().ok().map(ContainerRuntime::executor);
@@ -80,7 +81,8 @@ impl Shell {
             ends_at,
             ..settings(config, &startup.ourselves, control.clone())
         };
-        // A guest that may use more CPUs than it was given shares them with others, who would choose the same ones.
+        // A guest that may use more CPUs than it was given shares them with others, who would
+        // choose the same ones.
         if config.guest.is_some() && (settings.slots as usize) < settings.cpus.len() {
             settings.cpus.clear();
         }

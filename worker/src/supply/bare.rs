@@ -1,9 +1,9 @@
 //! Fetches from storage peers that know only the original protocol (message kinds 1 to 4).
 //!
-//! Such a peer ignores the range in a request, and answers with a bare `file_response` and the whole content. The
-//! content is kept in memory, and the requests for its length, outline and blocks are answered from there. The outline
-//! is computed from all of the content and must match the file's id, so the file is verified whole before any block
-//! of it is used.
+//! Such a peer ignores the range in a request, and answers with a bare `file_response` and the
+//! whole content. The content is kept in memory, and the requests for its length, outline and
+//! blocks are answered from there. The outline is computed from all of the content and must match
+//! the file's id, so the file is verified whole before any block of it is used.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,8 @@ use content::{Ask, AskRange, Outline, OutlineHasher};
 use wire::limit::WHOLE_FILE_SIZE_MAX;
 use wire::{FileId, FilePart, FileRequest, FileResponse, FixedPart, NodeId, PeerId};
 
-/// Maximum total size of the contents in memory, in bytes. The oldest is dropped first, and is requested again.
+/// Maximum total size of the contents in memory, in bytes. The oldest is dropped first, and is
+/// requested again.
 const BYTES_MAX: usize = 4 * WHOLE_FILE_SIZE_MAX as usize;
 /// Maximum number of these contents.
 const FILES_MAX: usize = 1_024;
@@ -81,7 +82,8 @@ impl BareFiles {
             range,
             allows_damage: false,
         };
-        // If the content is too short for the range, the length in the response shows that it is wrong.
+        // If the content is too short for the range, the length in the response shows that it is
+        // wrong.
         let payload = ask.read_memory(bytes, outline).unwrap_or_default();
         Some((ask.response(NodeId::NIL, bytes.len() as u64), payload))
     }

@@ -1,7 +1,7 @@
 //! Remembers the files for which a storage node has sent wrong data.
 //!
-//! That node is asked to check its copy, and sets it aside if it is damaged. Later requests then find no file at all,
-//! but their error should still name the cause.
+//! That node is asked to check its copy, and sets it aside if it is damaged. Later requests then
+//! find no file at all, but their error should still name the cause.
 
 use std::collections::VecDeque;
 

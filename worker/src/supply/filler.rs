@@ -16,19 +16,21 @@ pub trait FileCache: Send + Sync + 'static {
     fn store(&self) -> &Store;
     /// Called when a file uses more disk space than before.
     fn update_size(&self, file: FileId);
-    /// Called when a block was written. Returns the blocks that were dropped to make room, with their files.
+    /// Called when a block was written. Returns the blocks that were dropped to make room, with
+    /// their files.
     fn on_filled(&self, cached: &Arc<Cached>, block: u64) -> Vec<(FileId, u64)>;
     /// Number of files that were evicted so far.
     fn evictions(&self) -> u64;
     /// Explains the failure of a read if the files that are in use exceed the space of the cache.
     fn overflow(&self) -> Option<String>;
-    /// Protects a file from eviction while it is in use. Each call must be matched by a call to `unpin`.
+    /// Protects a file from eviction while it is in use. Each call must be matched by a call to
+    /// `unpin`.
     fn pin(&self, file: FileId);
     fn unpin(&self, file: FileId);
     /// Evicts unneeded files, but not this one, because the disk is full. Concurrent callers wait.
     fn make_room(&self, file: FileId);
-    /// Calls `cancel` if nothing needs the file. A job that starts to need the file meanwhile waits until `cancel`
-    /// returns, so that its own request is not canceled.
+    /// Calls `cancel` if nothing needs the file. A job that starts to need the file meanwhile waits
+    /// until `cancel` returns, so that its own request is not canceled.
     fn if_unneeded(&self, file: FileId, cancel: &dyn Fn());
 }
 
@@ -179,8 +181,8 @@ impl Filler {
         }
     }
 
-    /// Calls `write`. If the disk is full, evicts unneeded files and retries once. The retry happens even if this call
-    /// evicted nothing, because the other filler may have freed space.
+    /// Calls `write`. If the disk is full, evicts unneeded files and retries once. The retry
+    /// happens even if this call evicted nothing, because the other filler may have freed space.
     fn with_room<T>(
         &self,
         cached: &Cached,

@@ -1,5 +1,5 @@
-//! The most recently fetched blocks, kept in memory. A program that reads a file in order needs them soon, and they
-//! need not be read back from the cache file.
+//! The most recently fetched blocks, kept in memory. A program that reads a file in order needs
+//! them soon, and they need not be read back from the cache file.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};

@@ -152,7 +152,8 @@ impl Scenario {
         let mut actions = Vec::new();
         self.worker.step(event, self.now, &mut actions);
         self.worker.check_invariants();
-        // The worker asks the masters for files left by earlier attempts. Answer such queries at once: there are none.
+        // The worker asks the masters for files left by earlier attempts. Answer such queries at
+        // once: there are none.
         let asked = |action: &Action| match action {
             Action::Send { to, frame } => match Message::decode(frame) {
                 Ok(Message::Query(query, _)) => Some((*to, query.request)),
@@ -437,7 +438,8 @@ impl Scenario {
         })
     }
 
-    /// Describes a disk on which 100 bytes must stay free. `held` has the bytes of chunks 0, 1, … of the job.
+    /// Describes a disk on which 100 bytes must stay free. `held` has the bytes of chunks 0, 1, …
+    /// of the job.
     pub fn disk(&self, free_bytes: u64, outbox_bytes: u64, job: JobId, held: &[u64]) -> DiskUsage {
         let run_bytes = (0..)
             .zip(held)
@@ -731,7 +733,8 @@ fn runs(body: &[u8], num_items: u32) -> String {
     format!("{}{ages}", holds(records_bytes(items)))
 }
 
-/// Describes the queued (q), running (r) and ended chunks, such as `, q 3+2 r 1+1@2`. `@` marks attempts above 1.
+/// Describes the queued (q), running (r) and ended chunks, such as `, q 3+2 r 1+1@2`. `@` marks
+/// attempts above 1.
 fn holds(items: &[u8]) -> String {
     let words = records::<ChunkItem>(items)
         .expect("whole items")

@@ -1,5 +1,5 @@
-//! Runs a real `zg-worker` in a directory of its own, with a load balancer, a master and a storage node simulated by
-//! the test.
+//! Runs a real `zg-worker` in a directory of its own, with a load balancer, a master and a storage
+//! node simulated by the test.
 
 pub mod mounted;
 pub mod slot_dir;
@@ -168,7 +168,8 @@ impl Site {
 
     fn start(&self, more: &str) -> Running {
         let node = self.node();
-        // The sandbox is off by default, because most tests share files with the programs that they run.
+        // The sandbox is off by default, because most tests share files with the programs that they
+        // run.
         let sandbox = if more.contains("sandbox") {
             ""
         } else {
@@ -312,14 +313,15 @@ impl Site {
             }
             // The worker is shutting down.
             Message::ChangeNode(..) => {}
-            // The worker asks which of its cached files still exist, and keeps them until it is answered.
+            // The worker asks which of its cached files still exist, and keeps them until it is
+            // answered.
             Message::Query(..) => {}
             other => panic!("the master did not expect {other:?}"),
         }
     }
 
-    /// Answers a message to the storage node. Send errors are ignored, because a worker that was suspended for a long
-    /// time reconnects and repeats its request.
+    /// Answers a message to the storage node. Send errors are ignored, because a worker that was
+    /// suspended for a long time reconnects and repeats its request.
     fn on_storage(&mut self, came: &Came) {
         let node = self.storage.node;
         let answer: Vec<Vec<u8>> = match Message::decode(&came.frames[0])

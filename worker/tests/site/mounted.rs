@@ -53,7 +53,8 @@ impl Mounted {
         )
     }
 
-    /// Runs a shell script with these inputs. Returns the cause of its end, standard output and standard error.
+    /// Runs a shell script with these inputs. Returns the cause of its end, standard output and
+    /// standard error.
     pub fn run(&mut self, inputs: &[(FileId, Input)], script: &str) -> (Cause, String, String) {
         let spec = script_over(inputs, script);
         let files: Vec<FileId> = inputs.iter().map(|(file, _)| *file).collect();
@@ -99,7 +100,8 @@ impl Drop for Mounted {
             let path = line.split(' ').nth(4).expect("a place");
             let _ = Command::new("umount").args(["-f", "-l", path]).status();
         }
-        // A worker that is killed while mounting leaves these directories behind until its next start.
+        // A worker that is killed while mounting leaves these directories behind until its next
+        // start.
         let _ = (
             fs::remove_dir(self.dir().join("fs")),
             fs::remove_dir(self.dir()),

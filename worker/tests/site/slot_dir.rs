@@ -19,8 +19,8 @@ pub fn string(bytes: impl AsRef<[u8]>) -> CString {
     CString::new(bytes.as_ref()).expect("no NUL in it")
 }
 
-/// Copies a file in a child process. If this process wrote it, the child of another test could inherit the descriptor,
-/// and a file that is open for writing cannot be executed.
+/// Copies a file in a child process. If this process wrote it, the child of another test could
+/// inherit the descriptor, and a file that is open for writing cannot be executed.
 pub fn install(from: &Path, to: &Path, mode: u32) {
     let status = Command::new("install")
         .arg(format!("--mode={mode:o}"))

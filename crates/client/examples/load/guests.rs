@@ -6,8 +6,8 @@ use wire::{AccountId, ArraySpec, Duration, Role};
 use crate::state::Client;
 
 impl Client<'_> {
-    /// Invites a user who submits a job, then revokes the key and checks that it is refused. Returns an error if a step
-    /// fails, or `None` if the test ends first.
+    /// Invites a user who submits a job, then revokes the key and checks that it is refused.
+    /// Returns an error if a step fails, or `None` if the test ends first.
     pub(super) fn receive_guest(&mut self) -> Option<Result<(), String>> {
         let name = format!("g.{}", self.random_below(1 << 40));
         let name: AccountId = name.parse().expect("it is a valid name");

@@ -12,7 +12,8 @@ pub enum HistoryLine<'a> {
     Node { node: NodeId, name: &'a str },
     /// `harm AT WHAT`: a fault.
     Harm { at: Instant, what: &'a str },
-    /// `VERB BEGUN ENDED TERM INDEX JOB WHAT`: an answer, the time of its first request, and its position in the log.
+    /// `VERB BEGUN ENDED TERM INDEX JOB WHAT`: an answer, the time of its first request, and its
+    /// position in the log.
     Answer {
         verb: &'a str,
         begun: Instant,
@@ -42,8 +43,8 @@ pub enum HistoryLine<'a> {
         file: FileId,
         what: &'a str,
     },
-    /// `VERB BEGUN ENDED AMOUNT HOW`: the work time that was recorded or paid, in microseconds. HOW is `now`, `before`
-    /// if an earlier copy of the command took effect, or the error code.
+    /// `VERB BEGUN ENDED AMOUNT HOW`: the work time that was recorded or paid, in microseconds. HOW
+    /// is `now`, `before` if an earlier copy of the command took effect, or the error code.
     Ledger {
         verb: &'a str,
         begun: Instant,
@@ -51,7 +52,8 @@ pub enum HistoryLine<'a> {
         amount: u64,
         how: &'a str,
     },
-    /// `guest BEGUN ENDED WHAT`: a guest joined, submitted a job, and lost access. WHAT is `right`, or the error.
+    /// `guest BEGUN ENDED WHAT`: a guest joined, submitted a job, and lost access. WHAT is `right`,
+    /// or the error.
     Guest {
         begun: Instant,
         ended: Instant,
@@ -142,7 +144,8 @@ impl fmt::Display for HistoryLine<'_> {
     }
 }
 
-/// Prints a line of the history. If it cannot be printed, the process exits: an incomplete history cannot be checked.
+/// Prints a line of the history. If it cannot be printed, the process exits: an incomplete history
+/// cannot be checked.
 pub fn print_line(line: &HistoryLine<'_>) {
     let mut out = std::io::stdout().lock();
     if writeln!(out, "{line}").and_then(|()| out.flush()).is_err() {

@@ -125,7 +125,8 @@ impl Client<'_> {
     }
 }
 
-/// Returns the results of all chunks of an ended job as a string without spaces. This string must never change.
+/// Returns the results of all chunks of an ended job as a string without spaces. This string must
+/// never change.
 pub fn results(connection: &mut Connection, job: JobId) -> Result<String, ClientError> {
     let chunks = connection.chunks(job)?;
     let words = chunks.iter().map(|chunk| {

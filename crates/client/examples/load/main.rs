@@ -1,9 +1,11 @@
-//! Load for `cargo xtask nemesis`: clients that send requests without pause, and record the answers.
+//! Load for `cargo xtask nemesis`: clients that send requests without pause, and record the
+//! answers.
 //!
-//! `load CLUSTER JOURNAL` prints the history, one `HistoryLine` for each event. Each line of standard input describes a
-//! fault, and is repeated in the history with its time, so that all times are from the same clock. At the end of
-//! standard input, the program waits until all jobs have ended, and prints their results. Besides many small jobs,
-//! there are always two with thousands of chunks, and each of these chunks adds a line to JOURNAL.
+//! `load CLUSTER JOURNAL` prints the history, one `HistoryLine` for each event. Each line of
+//! standard input describes a fault, and is repeated in the history with its time, so that all
+//! times are from the same clock. At the end of standard input, the program waits until all jobs
+//! have ended, and prints their results. Besides many small jobs, there are always two with
+//! thousands of chunks, and each of these chunks adds a line to JOURNAL.
 
 mod files;
 mod guests;
@@ -30,8 +32,8 @@ use crate::jobs::{LONG_PROGRAM, results};
 use crate::payments::Accounts;
 use crate::state::{Client, Shared};
 
-/// Number of clients that submit small jobs. Nine more cancel jobs, query jobs, wait for jobs, use files, record work,
-/// pay for work, invite guests, and run long jobs (two clients).
+/// Number of clients that submit small jobs. Nine more cancel jobs, query jobs, wait for jobs, use
+/// files, record work, pay for work, invite guests, and run long jobs (two clients).
 const SUBMITTERS: u64 = 4;
 const CLIENTS: u64 = SUBMITTERS + 9;
 /// Pause between two requests of a client.

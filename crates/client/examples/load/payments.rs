@@ -1,8 +1,8 @@
 //! Records and pays work time during faults.
 //!
-//! One client records time and another pays for it, both without pause. If a payment that is sent again to the next
-//! leader took effect twice, it would also pay the time recorded in between. The total paid would then exceed the sum
-//! of the amounts in the answers.
+//! One client records time and another pays for it, both without pause. If a payment that is sent
+//! again to the next leader took effect twice, it would also pay the time recorded in between. The
+//! total paid would then exceed the sum of the amounts in the answers.
 
 use client::key::{self, Secret};
 use client::{ClientError, Cluster, Connection};

@@ -3,8 +3,8 @@
 use wire::{Duration, ErrorCode, Instant};
 
 const RESEND_INTERVAL_MAX: Duration = Duration::from_secs(5);
-/// Initial pause after a master has refused a request because it is busy or starting, or after all masters have refused
-/// it because there is no leader.
+/// Initial pause after a master has refused a request because it is busy or starting, or after all
+/// masters have refused it because there is no leader.
 const REFUSED_PAUSE: Duration = Duration::from_millis(50);
 /// Longest pause while a master is busy.
 const BUSY_PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -44,7 +44,8 @@ pub(super) struct Resend {
     pub at: Instant,
     interval: Duration,
     sent_at: Instant,
-    /// True if the current master has answered the last transmission, or has not been sent the request yet.
+    /// True if the current master has answered the last transmission, or has not been sent the
+    /// request yet.
     pub is_answered: bool,
     refusals: usize,
     /// Length of the next pause after a refusal.
@@ -56,7 +57,8 @@ pub(super) struct Resend {
 impl Resend {
     /// The first transmission is due at once, and the second after `interval`.
     pub fn new(mut pacing: Pacing, interval: Duration, now: Instant) -> Self {
-        // Callers pass a long interval for requests that masters answer late on purpose, such as watches.
+        // Callers pass a long interval for requests that masters answer late on purpose, such as
+        // watches.
         if interval > pacing.resend_interval {
             pacing.silence_max = interval;
         }
@@ -75,7 +77,8 @@ impl Resend {
         }
     }
 
-    /// Schedules the next resend after the interval plus up to 25% jitter. The interval then grows by half.
+    /// Schedules the next resend after the interval plus up to 25% jitter. The interval then grows
+    /// by half.
     pub fn on_sent(&mut self, now: Instant, jitter: u64) {
         self.at = now + self.interval + self.interval / 4 * (jitter % 1024) as u32 / 1024;
         self.interval = (self.interval * 3 / 2).min(RESEND_INTERVAL_MAX);
@@ -90,8 +93,8 @@ impl Resend {
         // The interval grows only while masters are silent.
         self.interval = self.pacing.resend_interval;
 
-        // After a redirect, ask the next master at once. Pause only after as many refusals as there are
-        // masters.
+        // After a redirect, ask the next master at once. Pause only after as many refusals as there
+        // are masters.
         if code == Some(ErrorCode::NotLeader) && !self.refusals.is_multiple_of(master_count) {
             self.at = now;
             return;

@@ -1,7 +1,8 @@
 //! The request for a graph: several jobs that refer to each other by name.
 //!
-//! The keys beside `job` apply to all jobs. The jobs are sorted so that each depends only on earlier ones, and their
-//! names are replaced by their UUIDs, so a name of the graph is never mistaken for another job.
+//! The keys beside `job` apply to all jobs. The jobs are sorted so that each depends only on
+//! earlier ones, and their names are replaced by their UUIDs, so a name of the graph is never
+//! mistaken for another job.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +14,14 @@ use wire::JobId;
 use super::{After, FutureResults, JobRequest, Text};
 use crate::ClientError;
 
-/// Jobs that are accepted together or not at all. They refer to each other by name in `after` and `input`.
+/// Jobs that are accepted together or not at all. They refer to each other by name in `after` and
+/// `input`.
 #[derive(Debug, JsonSchema)]
 pub struct GraphRequest {
     /// The jobs
     pub job: Vec<JobRequest>,
-    /// The name and the idempotency key are those of the graph. The other options are already merged into the jobs.
+    /// The name and the idempotency key are those of the graph. The other options are already
+    /// merged into the jobs.
     #[serde(flatten)]
     pub shared: JobRequest,
     /// False for a single job without `job`. Its name may select an earlier job.
@@ -92,8 +95,9 @@ impl GraphRequest {
         })
     }
 
-    /// The jobs in the order of their dependencies. Their IDs are derived from `graph`, so that a repeated request has
-    /// the same ones. The jobs must have all their options by now, also those of the command line and of scripts.
+    /// The jobs in the order of their dependencies. Their IDs are derived from `graph`, so that a
+    /// repeated request has the same ones. The jobs must have all their options by now, also those
+    /// of the command line and of scripts.
     pub fn ordered(self, graph: JobId) -> Result<Vec<GraphJob>, ClientError> {
         let id_of = |position: usize| {
             graph.part(hash_bytes(
@@ -244,7 +248,8 @@ fn replace_names(
     Ok(needs)
 }
 
-/// Sorts positions so that each comes after those that it needs. If there is a cycle, returns those that are left.
+/// Sorts positions so that each comes after those that it needs. If there is a cycle, returns those
+/// that are left.
 fn in_order(needs: &[Vec<usize>]) -> Result<Vec<usize>, Vec<usize>> {
     let mut order = Vec::with_capacity(needs.len());
     let mut is_placed = vec![false; needs.len()];

@@ -22,7 +22,8 @@ pub(super) struct Sources {
     pub uses: Vec<Text>,
 }
 
-/// `[executable:][modified=NANOSECONDS:]ADDRESS[:PATH]`. A tree at the path `.` is the working directory itself.
+/// `[executable:][modified=NANOSECONDS:]ADDRESS[:PATH]`. A tree at the path `.` is the working
+/// directory itself.
 pub struct StoredSource {
     pub address: FileAddress,
     pub path: Vec<u8>,
@@ -331,8 +332,8 @@ impl<'a> FutureResults<'a> {
         format!("{JOB}{job}{}", &self.word[self.job.len()..]).into()
     }
 
-    /// Adds the results to a job's inputs, and makes the job wait until they exist. `is_listed` = the request names
-    /// the other job in `uses`, as a printed request does.
+    /// Adds the results to a job's inputs, and makes the job wait until they exist. `is_listed` =
+    /// the request names the other job in `uses`, as a printed request does.
     fn add_to(
         &self,
         spec: &mut JobSpec,
@@ -362,8 +363,9 @@ impl<'a> FutureResults<'a> {
             ));
         }
 
-        // If the other job has ended, add no dependency for results that are used chunk by chunk: some of its chunks
-        // may have failed. A printed request already has the dependencies of its job.
+        // If the other job has ended, add no dependency for results that are used chunk by chunk:
+        // some of its chunks may have failed. A printed request already has the dependencies of its
+        // job.
         let is_settled = parent.has_ended && (self.is_same_chunk || is_listed);
         if !is_settled && !is_awaited {
             let kind = if self.is_same_chunk {

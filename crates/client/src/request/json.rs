@@ -50,7 +50,8 @@ impl JobRequest {
         }
     }
 
-    /// Adds the options of `base` that this request does not set. The values of repeatable options add up.
+    /// Adds the options of `base` that this request does not set. The values of repeatable options
+    /// add up.
     pub fn over(&self, base: &Self) -> Result<Self, ClientError> {
         let mut base = base.clone();
         base.table

@@ -17,7 +17,8 @@ use crate::{ClientError, Connection, InputSource, JobDraft, directory_name};
 pub const DATADIR_PATH: &str = "datadir";
 
 impl Connection {
-    /// Builds and checks the job of a request. It is added to `referents`, so that later jobs of a graph can use it.
+    /// Builds and checks the job of a request. It is added to `referents`, so that later jobs of a
+    /// graph can use it.
     pub fn draft(
         &mut self,
         request: &JobRequest,
@@ -46,8 +47,9 @@ impl Connection {
         Ok(draft)
     }
 
-    /// Adds what a request takes from elsewhere, unless it has that: the fund of its project, the `datadir` of the protocol that pays for it, and
-    /// with `cache`, the table of the job that it follows chunk by chunk.
+    /// Adds what a request takes from elsewhere, unless it has that: the fund of its project, the
+    /// `datadir` of the protocol that pays for it, and with `cache`, the table of the job that it
+    /// follows chunk by chunk.
     pub fn completed(
         &mut self,
         mut request: JobRequest,
@@ -102,8 +104,8 @@ impl Connection {
         }
     }
 
-    /// The `datadir` of the protocol that pays for a request, if it is a URL or the address of a stored file. Any other
-    /// text is only a description.
+    /// The `datadir` of the protocol that pays for a request, if it is a URL or the address of a
+    /// stored file. Any other text is only a description.
     fn datadir_of(&mut self, request: &JobRequest) -> Result<Option<String>, ClientError> {
         if request.protocol.is_none() && request.researcher.is_none() {
             return Ok(None);
@@ -129,7 +131,8 @@ impl Connection {
             found => found.unwrap_or_default(),
         };
 
-        // As in `Ledger::protocol_for`: the named one, or else the project's or the researcher's own, or else the only one.
+        // As in `Ledger::protocol_for`: the named one, or else the project's or the researcher's
+        // own, or else the only one.
         let owner = payment.protocol.map_or(researcher, Name::of).to_string();
         let first = protocols.first().filter(|_| payment.protocol.is_none());
         let found = of_project

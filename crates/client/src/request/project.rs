@@ -1,5 +1,5 @@
-//! The project of a request: the paths at which its folder and its software appear. `zg` derives it from the local
-//! options, and it is printed with a job's definition.
+//! The project of a request: the paths at which its folder and its software appear. `zg` derives it
+//! from the local options, and it is printed with a job's definition.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,8 @@ pub struct ProjectRequest {
     /// Pythons that the workers must have
     #[serde(skip_serializing_if = "Vec::is_empty")]
     interpreters: Vec<InterpreterRequest>,
-    /// Columns with the path of an object that each chunk fetches; COLUMN_url, _version and _size describe it
+    /// Columns with the path of an object that each chunk fetches; COLUMN_url, _version and _size
+    /// describe it
     #[serde(skip_serializing_if = "Vec::is_empty")]
     object_columns: Vec<String>,
 }

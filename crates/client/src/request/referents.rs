@@ -10,7 +10,8 @@ use super::table::TableSources;
 use super::value::{After, Text};
 use crate::{ClientError, Staged, directory_of};
 
-/// The word that selects the newest job. Only `zg` accepts it in a request: a program cannot know what it will select.
+/// The word that selects the newest job. Only `zg` accepts it in a request: a program cannot know
+/// what it will select.
 pub(super) const LAST: &str = "last";
 
 /// What the words of requests stand for.

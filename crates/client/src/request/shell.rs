@@ -1,5 +1,6 @@
-//! Checks the script of `--shell`. A value is quoted where it is put in, and that makes it one literal word only where
-//! the shell reads words: not inside quotes, a comment, a here-document or an arithmetic expression.
+//! Checks the script of `--shell`. A value is quoted where it is put in, and that makes it one
+//! literal word only where the shell reads words: not inside quotes, a comment, a here-document or
+//! an arithmetic expression.
 
 use wire::bytes_text;
 use wire::job::{Substitute, TemplateNames, column_variable};
@@ -145,7 +146,8 @@ fn documents_length(lines: &[u8], ends: Vec<Vec<u8>>) -> usize {
     for end in ends {
         for line in lines.by_ref() {
             length += line.len();
-            // An indented end counts only after `<<-`. Taking it for a line of the document errs on the safe side.
+            // An indented end counts only after `<<-`. Taking it for a line of the document errs on
+            // the safe side.
             if line[..line_length(line)] == end {
                 break;
             }

@@ -24,7 +24,8 @@ const RETRY_WAIT_MS: u64 = 1_000;
 const NOOP_NAME: &[u8] = b":noop";
 
 impl JobRequest {
-    /// Builds the job, with a nil ID. `referents` must have the files and jobs that the request names.
+    /// Builds the job, with a nil ID. `referents` must have the files and jobs that the request
+    /// names.
     pub fn to_draft(&self, referents: &Referents) -> Result<JobDraft, ClientError> {
         let Self {
             command,
@@ -206,8 +207,8 @@ impl JobRequest {
         Ok(draft)
     }
 
-    /// The request that gives this job, without the options that have their defaults. `word_of` returns the word that
-    /// selects another job.
+    /// The request that gives this job, without the options that have their defaults. `word_of`
+    /// returns the word that selects another job.
     pub fn of(draft: &JobDraft, word_of: impl Fn(JobId) -> String) -> Self {
         let input::Sources {
             program_file,
@@ -516,7 +517,8 @@ fn absolute(field: &str, path: Option<Text>) -> Result<Option<Vec<u8>>, ClientEr
     }
 }
 
-/// A paid job is for its sender, unless it names a researcher. An operator's is for the owner of the protocol.
+/// A paid job is for its sender, unless it names a researcher. An operator's is for the owner of
+/// the protocol.
 pub(super) fn payment(
     researcher: Option<AccountName>,
     protocol: Option<AccountName>,

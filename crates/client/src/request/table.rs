@@ -24,7 +24,8 @@ pub enum TableSource {
         columns: Vec<String>,
         rows: Vec<Vec<Text>>,
     },
-    /// Columns, and the number of rows in the input .zg/table/N, where N is the position of this factor
+    /// Columns, and the number of rows in the input .zg/table/N, where N is the position of this
+    /// factor
     Stored { columns: Vec<String>, count: u32 },
     #[schemars(skip)]
     EachLine(Text),
@@ -44,19 +45,19 @@ pub struct TableSources(pub Vec<TableSource>);
 struct TableFlags {
     /// Values of a parameter, e.g. lr=0.1,0.01 or seed=1-10; the command gets each as {NAME}
     ///
-    /// Several options of this section multiply: each combination is a chunk, and the last option changes fastest.
-    /// Column lr is replaced in the arguments, in --env and in the paths of other options, and is also $ZG_PARAM_lr.
-    /// {{lr}} is the literal text {lr}. A value is a range only if it is two unsigned integers in rising order. Write \,
-    /// for a comma in a value.
+    /// Several options of this section multiply: each combination is a chunk, and the last option
+    /// changes fastest. Column lr is replaced in the arguments, in --env and in the paths of other
+    /// options, and is also $ZG_PARAM_lr. {{lr}} is the literal text {lr}. A value is a range only
+    /// if it is two unsigned integers in rising order. Write \, for a comma in a value.
     #[arg(long, value_name = "NAME=VALUES", help_heading = TABLE)]
     param: Vec<Text>,
     /// Run one chunk for each file that matches, e.g. 'clips/*.avi'; it gets only that {file}
     ///
-    /// {file.dir}, {file.name} and {file.stem} are the directory, the name, and the name without its extension. With
-    /// NAME=GLOB, the column has another name.
+    /// {file.dir}, {file.name} and {file.stem} are the directory, the name, and the name without
+    /// its extension. With NAME=GLOB, the column has another name.
     ///
-    /// GLOB may be a URL, such as 's3://BUCKET/raw/*.csv'. Each chunk's worker then fetches its own object, which the
-    /// cluster does not store.
+    /// GLOB may be a URL, such as 's3://BUCKET/raw/*.csv'. Each chunk's worker then fetches its own
+    /// object, which the cluster does not store.
     #[arg(long, value_name = "GLOB", help_heading = TABLE)]
     each_file: Vec<Text>,
     /// Run one chunk for each {line} of a file
@@ -257,7 +258,8 @@ impl TableSources {
     }
 }
 
-/// Splits `NAME=FILE` into the name of a column and the rest. Without a name, the column is `default`.
+/// Splits `NAME=FILE` into the name of a column and the rest. Without a name, the column is
+/// `default`.
 pub fn split_column(word: &Text, default: &str) -> (String, Text) {
     let length = word
         .0

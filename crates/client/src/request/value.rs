@@ -1,5 +1,5 @@
-//! The values of a request's options. Each type has one parser, which serves the command line and JSON alike, and
-//! prints what that parser reads.
+//! The values of a request's options. Each type has one parser, which serves the command line and
+//! JSON alike, and prints what that parser reads.
 
 mod amount;
 mod failure;

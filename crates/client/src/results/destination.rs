@@ -1,5 +1,6 @@
-//! Decides which local files a result may replace: those that an earlier fetch wrote and those that were sent to the
-//! job, if they have not changed since. Their content is on the cluster, so nothing is lost.
+//! Decides which local files a result may replace: those that an earlier fetch wrote and those that
+//! were sent to the job, if they have not changed since. Their content is on the cluster, so
+//! nothing is lost.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -77,7 +78,8 @@ impl Destination {
             .and_then(|draft| connection.chunk_files(draft).ok()?);
     }
 
-    /// Returns true if `to` has the content of the result already. Fails if it has other content that must stay.
+    /// Returns true if `to` has the content of the result already. Fails if it has other content
+    /// that must stay.
     pub(super) fn has(&self, result: &ResultEntry, to: &DirectoryEntry) -> io::Result<bool> {
         let Some(found) = to.metadata()? else {
             return Ok(false);

@@ -17,7 +17,8 @@ use super::listing::ResultEntry;
 use crate::index::FileStamp;
 use crate::{ClientError, Connection, ReadError};
 
-/// Files up to this size are read together with their neighbours in storage, up to `READ_SIZE_MAX` at a time.
+/// Files up to this size are read together with their neighbours in storage, up to `READ_SIZE_MAX`
+/// at a time.
 const SMALL_SIZE_MAX: u64 = 1 << 20;
 const READ_SIZE_MAX: u64 = 8 << 20;
 /// Maximum number of threads that write small files.
@@ -64,7 +65,8 @@ impl Connection {
         writer
             .skip_to(result.entry.length)
             .map_err(ReadError::Output)?;
-        // Files with holes are not verified: hashing the holes would take longer than creating them.
+        // Files with holes are not verified: hashing the holes would take longer than creating
+        // them.
         if result.entry.holes.is_empty() {
             check(result, &writer.hasher.finish())
         } else {
@@ -72,8 +74,8 @@ impl Connection {
         }
     }
 
-    /// Writes results to files below `root`, without following any link there. Large files that are there
-    /// already are not fetched again.
+    /// Writes results to files below `root`, without following any link there. Large files that are
+    /// there already are not fetched again.
     pub fn fetch_results(
         &mut self,
         results: &[ResultEntry],
@@ -219,7 +221,8 @@ fn piece(result: &ResultEntry) -> Option<(FileId, u64, u64)> {
     Some((place.file, offset, offset + length))
 }
 
-/// Returns the verified content of a result from `bytes`, which begin at `offset` of its stored file.
+/// Returns the verified content of a result from `bytes`, which begin at `offset` of its stored
+/// file.
 fn content_in<'a>(
     result: &ResultEntry,
     bytes: &'a [u8],
@@ -376,8 +379,8 @@ fn write_small(
     })
 }
 
-/// Gives `to` the content of a result, unless it has that. `create` writes it under another name, so that it appears
-/// only when it is complete.
+/// Gives `to` the content of a result, unless it has that. `create` writes it under another name,
+/// so that it appears only when it is complete.
 fn place(
     result: &ResultEntry,
     to: &DirectoryEntry,
@@ -388,7 +391,8 @@ fn place(
         let part = to.sibling(
             format!(".zg-part-{}", wire::hex(&hash_bytes(&result.path).0[..8])).as_bytes(),
         )?;
-        // An interrupted call may have left a part. After an error, the first one is the one to report.
+        // An interrupted call may have left a part. After an error, the first one is the one to
+        // report.
         part.remove()
             .and_then(|()| create(&part))
             .and_then(|()| part.rename_to(to))

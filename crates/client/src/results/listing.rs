@@ -48,7 +48,8 @@ pub struct ResultPages<'a> {
 }
 
 impl<'a> ResultPages<'a> {
-    /// Starts a listing. Fails with the chunk's number if a single chunk is selected and the job does not have it.
+    /// Starts a listing. Fails with the chunk's number if a single chunk is selected and the job
+    /// does not have it.
     pub fn new(
         job: &'a JobRecord,
         selector: &'a ResultSelector,
@@ -207,7 +208,8 @@ impl<'a> ResultPages<'a> {
     }
 }
 
-/// Resolves a symlink among the outputs of its chunk. `None` if `link` is not a symlink or leads to none of them.
+/// Resolves a symlink among the outputs of its chunk. `None` if `link` is not a symlink or leads to
+/// none of them.
 fn follow<'a>(
     link: &OutputEntry,
     outputs: &[(&'a OutputEntry, Option<FileAddress>)],
@@ -241,8 +243,8 @@ fn follow<'a>(
     None
 }
 
-/// The default name of the directory for the results of a job with this name. `None` if it is empty or would be a
-/// hidden one, such as `.ssh`.
+/// The default name of the directory for the results of a job with this name. `None` if it is empty
+/// or would be a hidden one, such as `.ssh`.
 pub fn directory_name(name: &[u8]) -> Option<Vec<u8>> {
     if matches!(name, [] | [b'.', ..]) {
         return None;

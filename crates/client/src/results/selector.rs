@@ -66,14 +66,15 @@ impl ResultSelector {
             .is_some_and(|pattern| PathPattern::has_wildcard(pattern.as_str()))
     }
 
-    /// Returns whether the pattern matches `path` itself or one of its parent directories, and `None` if neither.
-    /// `directory` is the chunk's directory.
+    /// Returns whether the pattern matches `path` itself or one of its parent directories, and
+    /// `None` if neither. `directory` is the chunk's directory.
     pub(super) fn select(&self, path: &[u8], directory: &str) -> Option<Match> {
         let Some(pattern) = &self.pattern else {
             return Some(Match::Below);
         };
         let matches = |text: &str| text == pattern.as_str() || pattern.matches(text);
-        // A name that is not UTF-8 matches both with its exact bytes and in the form in which `zg` prints it.
+        // A name that is not UTF-8 matches both with its exact bytes and in the form in which `zg`
+        // prints it.
         let is_match = |path: &Path| {
             matches(&exact_text(path.as_os_str())) || matches(&path.to_string_lossy())
         };
@@ -97,7 +98,8 @@ pub(super) enum Match {
     Below,
 }
 
-/// Converts a name to text without losing information: bytes that are not UTF-8 become private-use characters.
+/// Converts a name to text without losing information: bytes that are not UTF-8 become private-use
+/// characters.
 fn exact_text(name: &OsStr) -> String {
     let part = |part: Utf8Chunk<'_>| {
         let invalid = part

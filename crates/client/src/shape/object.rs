@@ -1,5 +1,5 @@
-//! The JSON objects that `zg --json` and the REST API share. Their comments are their descriptions in the OpenAPI
-//! document.
+//! The JSON objects that `zg --json` and the REST API share. Their comments are their descriptions
+//! in the OpenAPI document.
 
 use std::collections::BTreeMap;
 
@@ -246,7 +246,8 @@ pub struct ChunkJson {
     pub attempt: u32,
     /// Exit code of the program
     pub exit_code: Option<u8>,
-    /// Whether the result is that of an earlier job; null unless the chunk has finished in a cached job
+    /// Whether the result is that of an earlier job; null unless the chunk has finished in a cached
+    /// job
     pub reused: Option<bool>,
     /// Signal that ended the program
     pub signal: Option<u8>,
@@ -529,8 +530,8 @@ pub struct UsageJson {
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "UsageRow")]
 pub struct UsageRowJson {
-    /// Its name, a day such as 2026-12-27, or an old month such as 2026-09. Empty for work without a project, and for
-    /// nodes that are not counted by name
+    /// Its name, a day such as 2026-12-27, or an old month such as 2026-09. Empty for work without
+    /// a project, and for nodes that are not counted by name
     pub name: String,
     /// The owner of a node; null for the cluster's nodes
     pub owner: Option<String>,

@@ -1,8 +1,8 @@
 //! Hashes the files of a set, joins the small ones into packs, and writes the tree.
 //!
-//! Packs are filled in path order, and end where the hash of a path says so. A new or changed file therefore changes
-//! only the pack that it falls into, and all others are stored already. The index supplies the hashes of unchanged
-//! files and packs, so they are not even read.
+//! Packs are filled in path order, and end where the hash of a path says so. A new or changed file
+//! therefore changes only the pack that it falls into, and all others are stored already. The index
+//! supplies the hashes of unchanged files and packs, so they are not even read.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -20,8 +20,9 @@ use crate::index::{FileStamp, HashIndex};
 
 /// Average size of a pack, in bytes.
 const PACK_SIZE: u64 = 1 << 20;
-/// A file that has changed this recently may change again without getting another time, so its hash is not remembered.
-/// In microseconds, for file systems whose times have fractions of a second, and for the others.
+/// A file that has changed this recently may change again without getting another time, so its hash
+/// is not remembered. In microseconds, for file systems whose times have fractions of a second, and
+/// for the others.
 const RECENT_US: [u64; 2] = [20_000, 2_000_000];
 
 /// A file to store: the concatenated beginnings of local files, with their lengths.

@@ -9,7 +9,8 @@ use wire::{WallTime, bytes_text};
 
 use super::*;
 
-/// A directory with these files, each of which contains its own path. `a>b` is a link, and `a=b` has the content `b`.
+/// A directory with these files, each of which contains its own path. `a>b` is a link, and `a=b`
+/// has the content `b`.
 fn a_directory(entries: &str) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     for entry in entries.split(' ') {

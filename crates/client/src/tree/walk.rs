@@ -19,7 +19,8 @@ use crate::index::FileStamp;
 
 pub const GIT_IGNORE: &str = ".gitignore";
 pub const ZG_IGNORE: &str = ".zgignore";
-/// Directories count as this many bytes towards `WalkRules::size_max`, and files as at least so many.
+/// Directories count as this many bytes towards `WalkRules::size_max`, and files as at least so
+/// many.
 const ENTRY_SIZE_MIN: u64 = 256;
 
 /// Local files with the paths that they get in a tree. Only their metadata has been read.
@@ -62,7 +63,8 @@ type SkipRule<'a> = &'a dyn Fn(&Path, &Metadata) -> bool;
 /// What is taken from a directory.
 #[derive(Clone, Default)]
 pub struct WalkRules<'a> {
-    /// Names of the files with patterns to leave out, in the format of `.gitignore`. Later ones take precedence.
+    /// Names of the files with patterns to leave out, in the format of `.gitignore`. Later ones
+    /// take precedence.
     pub ignore_files: &'a [&'a str],
     /// Further patterns, which take precedence over the files.
     pub exclude: &'a [String],
@@ -79,7 +81,8 @@ pub enum LinkRule<'a> {
     #[default]
     Keep,
     Follow,
-    /// Follow the links that leave the directory, unless they lead to the system or below one of these paths.
+    /// Follow the links that leave the directory, unless they lead to the system or below one of
+    /// these paths.
     FollowLeaving(&'a [PathBuf]),
 }
 
@@ -123,8 +126,8 @@ impl FileSet {
         self.root.children.is_empty()
     }
 
-    /// Adds a file or directory at the relative path `to`, in place of what is there. `source` itself is followed if it
-    /// is a link. With an empty `to`, the directory becomes the whole set.
+    /// Adds a file or directory at the relative path `to`, in place of what is there. `source`
+    /// itself is followed if it is a link. With an empty `to`, the directory becomes the whole set.
     pub fn add(
         &mut self,
         to: &Path,
@@ -167,7 +170,8 @@ impl FileSet {
         Ok(walk.report)
     }
 
-    /// Returns the directory above `to`. Missing ones get the mode and time of those above `source` with their names.
+    /// Returns the directory above `to`. Missing ones get the mode and time of those above `source`
+    /// with their names.
     fn parent_of(&mut self, to: &Path, source: &Path) -> &mut SetDirectory {
         let names: Vec<&OsStr> = to.iter().collect();
         let mut at = &mut self.root;
@@ -293,8 +297,8 @@ impl Walk<'_> {
         )
     }
 
-    /// As in git, the ignore files above a directory count up to the top of its repository, and so do the user's own
-    /// patterns. Without a repository, the top is that of a Python package.
+    /// As in git, the ignore files above a directory count up to the top of its repository, and so
+    /// do the user's own patterns. Without a repository, the top is that of a Python package.
     fn read_outer_ignore_files(&mut self, path: &Path) -> Result<(), ClientError> {
         let top_with = |name: &str| path.ancestors().find(|above| above.join(name).exists());
         let repository = top_with(".git");

@@ -44,7 +44,8 @@ pub struct Source {
     /// Offset of each part.
     starts: Vec<u64>,
     length: u64,
-    /// The file read last. Only one is kept open, because there may be more parts than a process may open files.
+    /// The file read last. Only one is kept open, because there may be more parts than a process
+    /// may open files.
     open: Option<(PathBuf, File)>,
 }
 
@@ -88,8 +89,8 @@ impl Source {
         }]))
     }
 
-    /// Everything that `reader` returns. It is copied to an unnamed temporary file, because an upload reads its content
-    /// several times and a pipe can be read only once.
+    /// Everything that `reader` returns. It is copied to an unnamed temporary file, because an
+    /// upload reads its content several times and a pipe can be read only once.
     pub fn of_reader(mut reader: impl Read) -> Result<Self, PutError> {
         let mut spool = || {
             let mut file = tempfile::tempfile()?;

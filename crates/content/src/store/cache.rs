@@ -19,7 +19,8 @@ use super::{Expected, Store};
 const BYTES_PER_DISK_BLOCK: u64 = 512;
 
 impl Store {
-    /// The cache's copy of a file of `length` bytes, which may be partial or empty. All callers share it.
+    /// The cache's copy of a file of `length` bytes, which may be partial or empty. All callers
+    /// share it.
     pub fn cached(
         &self,
         file: FileId,
@@ -55,8 +56,8 @@ impl Store {
         Ok(new)
     }
 
-    /// Moves a complete file of a cache to its final name. It is not synced, because a cache verifies its files
-    /// after a restart.
+    /// Moves a complete file of a cache to its final name. It is not synced, because a cache
+    /// verifies its files after a restart.
     pub fn seal(&self, cached: &Cached) -> Result<CommittedFile, StoreError> {
         let _publishing = lock(&self.publishing);
         let committed = cached.seal()?;
@@ -66,7 +67,8 @@ impl Store {
         Ok(committed)
     }
 
-    /// Sets the stores on this machine from which large files are borrowed. Later calls have no effect.
+    /// Sets the stores on this machine from which large files are borrowed. Later calls have no
+    /// effect.
     pub fn borrow_from(&self, dirs: &[PathBuf]) {
         let lenders = dirs
             .iter()

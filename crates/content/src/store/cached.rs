@@ -1,11 +1,12 @@
 //! One file in a cache, complete or partial.
 //!
-//! A block that an earlier process left on disk is *unverified*: it must be checked against the outline before it is
-//! read. A verified block is *held*. So crashes, torn writes and bit rot are handled alike, and nothing in a cache has
-//! to be durable. If the metadata shows that another process changed the file, all held blocks become unverified.
+//! A block that an earlier process left on disk is *unverified*: it must be checked against the
+//! outline before it is read. A verified block is *held*. So crashes, torn writes and bit rot are
+//! handled alike, and nothing in a cache has to be durable. If the metadata shows that another
+//! process changed the file, all held blocks become unverified.
 //!
-//! Large files of a storage node on the same machine are borrowed: read in place after the same verification, and never
-//! written. If a block there is wrong, the cache starts a file of its own.
+//! Large files of a storage node on the same machine are borrowed: read in place after the same
+//! verification, and never written. If a block there is wrong, the cache starts a file of its own.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -29,9 +30,11 @@ use super::upload::CommittedFile;
 use crate::{Expected, Outline, OutlineError, blocks, hash_bytes, outline_file};
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
-/// Files below this size are copied instead of borrowed, because a copy survives when the lender deletes its file.
+/// Files below this size are copied instead of borrowed, because a copy survives when the lender
+/// deletes its file.
 const BORROWED_SIZE_MIN: u64 = 8 * BLOCK;
-/// Maximum files that a cache keeps open for later reads. A job may have 10,000 inputs, more than a process may open.
+/// Maximum files that a cache keeps open for later reads. A job may have 10,000 inputs, more than a
+/// process may open.
 const OPEN_FILES_MAX: usize = 256;
 
 /// One file of a cache. Every method may be called from any thread.
@@ -43,7 +46,8 @@ pub struct Cached {
     expected: Expected,
     /// Path of the sealed file.
     named: PathBuf,
-    /// Path of the file in the lending store. Never cleared, so that the file is borrowed at most once.
+    /// Path of the file in the lending store. Never cleared, so that the file is borrowed at most
+    /// once.
     borrowed: OnceLock<PathBuf>,
     /// The verified hash.
     hash: OnceLock<Hash>,
@@ -53,7 +57,8 @@ pub struct Cached {
     state: Mutex<CachedState>,
     /// Number of times that another process changed the content.
     modifications: AtomicU64,
-    /// True once the store has deleted the file. Whoever still holds this value has to ask the store for a new one.
+    /// True once the store has deleted the file. Whoever still holds this value has to ask the
+    /// store for a new one.
     is_evicted: AtomicBool,
     /// True if a block was written since `take_filled` was last called.
     is_filled: AtomicBool,
@@ -96,7 +101,8 @@ struct CachedState {
     location: Location,
     /// The file's metadata after our last change of it; `None` if it does not exist.
     fingerprint: Option<Fingerprint>,
-    /// Number of times that the file's metadata differed from `fingerprint`, including the first check.
+    /// Number of times that the file's metadata differed from `fingerprint`, including the first
+    /// check.
     resets: u64,
 }
 
@@ -187,16 +193,16 @@ impl Cached {
         self.blocks.held() == self.blocks.count()
     }
 
-    /// Whether the file is sealed and unchanged since it was verified, so that programs may read it without further
-    /// checks. If it has changed, all its blocks are unverified from now on.
+    /// Whether the file is sealed and unchanged since it was verified, so that programs may read it
+    /// without further checks. If it has changed, all its blocks are unverified from now on.
     pub fn is_sealed(&self) -> bool {
         self.observe().was_sealed()
     }
 
     /// Like `is_sealed`, but the result can later be passed to `was_changed_since`.
     pub fn observe(&self) -> Observation {
-        // Do not wait for the lock of an incomplete file: a write may hold it for a long time, and such a file is not
-        // sealed anyway.
+        // Do not wait for the lock of an incomplete file: a write may hold it for a long time, and
+        // such a file is not sealed anyway.
         let state = if self.holds(0, u64::MAX) {
             Ok(lock(&self.state))
         } else {
@@ -222,8 +228,8 @@ impl Cached {
         }
     }
 
-    /// Borrows the file from another store on this machine and marks all blocks as unverified, unless this cache
-    /// already has part of it. Returns whether the file is borrowed.
+    /// Borrows the file from another store on this machine and marks all blocks as unverified,
+    /// unless this cache already has part of it. Returns whether the file is borrowed.
     pub fn borrow(&self) -> Result<bool, StoreError> {
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;
@@ -249,9 +255,9 @@ impl Cached {
         lock(&self.state).location == Location::Borrowed
     }
 
-    /// Whether another process has changed or replaced the file's content since `observation`, so that data read
-    /// without checks may be wrong. Changed links and permissions do not count. Waits for a write only if the file was
-    /// not sealed.
+    /// Whether another process has changed or replaced the file's content since `observation`, so
+    /// that data read without checks may be wrong. Changed links and permissions do not count.
+    /// Waits for a write only if the file was not sealed.
     pub fn was_changed_since(&self, observation: &Observation) -> bool {
         let is_unchanged = match &observation.sealed {
             Some(sealed) => self
@@ -259,12 +265,14 @@ impl Cached {
                 .is_some_and(|now| now.has_content_of(sealed)),
             None => self.detect_changes(&mut lock(&self.state)).is_ok(),
         };
-        // Load the counter last, so that it includes any change that was repaired before the check above.
+        // Load the counter last, so that it includes any change that was repaired before the check
+        // above.
         !is_unchanged || self.modifications.load(Ordering::Acquire) != observation.modifications
     }
 
-    /// Like `was_changed_since`, but changed links and permissions count too. This also detects a writer that reset the
-    /// modification time, but is only useful if no links to the file are handed out.
+    /// Like `was_changed_since`, but changed links and permissions count too. This also detects a
+    /// writer that reset the modification time, but is only useful if no links to the file are
+    /// handed out.
     pub fn was_touched_since(&self, observation: &Observation) -> bool {
         observation.sealed.is_some() && self.fingerprint_now(observation) != observation.sealed
             || self.was_changed_since(observation)
@@ -309,11 +317,13 @@ impl Cached {
         Ok(())
     }
 
-    /// Reads the range at `offset`. The caller must have checked that its blocks are held. Fails if one is absent now.
+    /// Reads the range at `offset`. The caller must have checked that its blocks are held. Fails if
+    /// one is absent now.
     pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         let file = self.file()?;
         let _reading = self.reading.read().unwrap_or_else(PoisonError::into_inner);
-        // Since the caller's check, a borrowed file may have been replaced by an empty one, whose holes read as zeros.
+        // Since the caller's check, a borrowed file may have been replaced by an empty one, whose
+        // holes read as zeros.
         let end = offset.saturating_add(bytes.len() as u64).min(self.length);
         if (offset / BLOCK..end.div_ceil(BLOCK))
             .any(|block| self.state(block) == BlockState::Absent)
@@ -355,7 +365,8 @@ impl Cached {
         if self.state(block) != BlockState::Held {
             let file = self.writable(&mut state)?;
             let written = self.shared.disk.write(&file, bytes, block * BLOCK);
-            // Update the fingerprint even after an error, because part of the block may have been written.
+            // Update the fingerprint even after an error, because part of the block may have been
+            // written.
             state.fingerprint = Some(Fingerprint::of(&file.metadata()?));
             written?;
             self.blocks.set(block, BlockState::Held);
@@ -367,8 +378,8 @@ impl Cached {
             if is_half_held
                 && self.length <= self.shared.preallocated_size_max.load(Ordering::Relaxed)
             {
-                // A file that is half complete will probably be read to its end. A full disk is reported by later
-                // writes.
+                // A file that is half complete will probably be read to its end. A full disk is
+                // reported by later writes.
                 let _ = self.shared.disk.preallocate(&file, self.length);
                 state.fingerprint = Some(Fingerprint::of(&file.metadata()?));
             }
@@ -376,7 +387,8 @@ impl Cached {
         Ok(())
     }
 
-    /// Frees the space of a held block of an incomplete file. Returns false if there is no such block.
+    /// Frees the space of a held block of an incomplete file. Returns false if there is no such
+    /// block.
     pub fn drop_block(&self, block: u64) -> Result<bool, StoreError> {
         // Readers take this lock after that of the state is released.
         let mut state = lock(&self.state);
@@ -406,14 +418,15 @@ impl Cached {
         self.is_evicted.load(Ordering::Acquire)
     }
 
-    /// Prevents further writes, which would create the file again. Waits for a write that is under way.
+    /// Prevents further writes, which would create the file again. Waits for a write that is under
+    /// way.
     pub(super) fn mark_evicted(&self) {
         let _state = lock(&self.state);
         self.is_evicted.store(true, Ordering::Release);
     }
 
-    /// Verifies an unverified block and returns whether it is held. A wrong block becomes absent; one that another process
-    /// changed meanwhile stays unverified.
+    /// Verifies an unverified block and returns whether it is held. A wrong block becomes absent;
+    /// one that another process changed meanwhile stays unverified.
     pub fn recheck(&self, block: u64) -> Result<bool, StoreError> {
         let outline = self
             .outline
@@ -446,8 +459,9 @@ impl Cached {
             self.set_hash(outline, &bytes);
         } else {
             tracing::warn!(file = %self.file, block, "a cached block is wrong and is fetched again");
-            // The first reset is either the first look at a file from an earlier process, or a change that
-            // `detect_changes` or the observation of a sealed file has reported already.
+            // The first reset is either the first look at a file from an earlier process, or a
+            // change that `detect_changes` or the observation of a sealed file has reported
+            // already.
             if state.resets > 1 {
                 self.modifications.fetch_add(1, Ordering::AcqRel);
             }
@@ -456,8 +470,9 @@ impl Cached {
         Ok(is_right)
     }
 
-    /// Verifies all unverified blocks and returns whether the file is sealed. Also resets the modification time to the
-    /// fixed value for sealed files, because programs see it through links.
+    /// Verifies all unverified blocks and returns whether the file is sealed. Also resets the
+    /// modification time to the fixed value for sealed files, because programs see it through
+    /// links.
     pub fn check(&self) -> Result<bool, StoreError> {
         {
             let mut state = lock(&self.state);
@@ -480,8 +495,8 @@ impl Cached {
         Ok(self.is_sealed())
     }
 
-    /// Calls `place` to link or copy the sealed file. Returns `None` if the file is not sealed or has changed; the
-    /// caller must then discard the link or copy.
+    /// Calls `place` to link or copy the sealed file. Returns `None` if the file is not sealed or
+    /// has changed; the caller must then discard the link or copy.
     pub fn place(
         &self,
         place: impl FnOnce(&Path) -> io::Result<()>,
@@ -580,7 +595,8 @@ impl Cached {
         }
     }
 
-    /// Computes the outline if all blocks are on disk. Returns false if one is absent or the content is wrong.
+    /// Computes the outline if all blocks are on disk. Returns false if one is absent or the
+    /// content is wrong.
     fn compute_outline(&self) -> Result<bool, StoreError> {
         if (0..self.blocks.count()).any(|block| self.state(block) == BlockState::Absent) {
             return Ok(false);
@@ -595,8 +611,8 @@ impl Cached {
         Ok(false)
     }
 
-    /// Compares the file's metadata with the fingerprint taken after our last change. If they differ, marks held blocks
-    /// as unverified. If the file is gone, marks all blocks as absent.
+    /// Compares the file's metadata with the fingerprint taken after our last change. If they
+    /// differ, marks held blocks as unverified. If the file is gone, marks all blocks as absent.
     fn detect_changes(&self, state: &mut CachedState) -> io::Result<()> {
         let found = match fs::symlink_metadata(self.path(state.location)) {
             Ok(metadata) => Some(Fingerprint::of(&metadata)),
@@ -607,8 +623,8 @@ impl Cached {
             return Ok(());
         }
 
-        // Adding or removing a link changes the metadata but not the content. Only sealed and borrowed files have
-        // links.
+        // Adding or removing a link changes the metadata but not the content. Only sealed and
+        // borrowed files have links.
         let may_have_links = matches!(state.location, Location::Sealed | Location::Borrowed);
         let has_content_of =
             |known| found.is_some_and(|found| may_have_links && found.has_content_of(&known));

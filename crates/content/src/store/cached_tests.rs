@@ -1,5 +1,5 @@
-//! Tests of cached files: filled block by block, reopened, damaged, modified by other processes, and interrupted by
-//! crashes.
+//! Tests of cached files: filled block by block, reopened, damaged, modified by other processes,
+//! and interrupted by crashes.
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::Write;
@@ -494,8 +494,8 @@ fn survives(remote: &Remote, fault: Fault) -> bool {
 fn a_file_can_be_completed_after_a_crash_or_a_full_disk_at_any_step() {
     let remote = Remote::new(2 * MIB + 1);
     let crash = |step: &usize| survives(&remote, Fault::Crash { step: *step });
-    // Directory, outline (create, write, rename), open, size, 3 writes with a reservation between, hash, seal, 2
-    // directories, 2 renames; nothing is synced.
+    // Directory, outline (create, write, rename), open, size, 3 writes with a reservation between,
+    // hash, seal, 2 directories, 2 renames; nothing is synced.
     assert_eq!((0..).take_while(crash).count(), 16);
     let refuse = |step: &usize| {
         survives(

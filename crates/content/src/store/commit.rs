@@ -14,8 +14,8 @@ use super::upload::{Commit, CommittedFile, StoreUpload};
 use super::{Expected, Store};
 use crate::Outline;
 
-/// Up to this many directories are synced one by one; with more, the whole filesystem is synced. One new file changes
-/// up to three.
+/// Up to this many directories are synced one by one; with more, the whole filesystem is synced.
+/// One new file changes up to three.
 const DIRECTORIES_SYNCED_MAX: usize = 3;
 
 /// A complete and verified file under a temporary name.
@@ -27,8 +27,9 @@ struct VerifiedFile {
 }
 
 impl Store {
-    /// Verifies an upload, makes it durable and gives it its name. Succeeds even without the upload if the store has
-    /// the expected file already. An upload whose content differs from `expected` is aborted.
+    /// Verifies an upload, makes it durable and gives it its name. Succeeds even without the upload
+    /// if the store has the expected file already. An upload whose content differs from `expected`
+    /// is aborted.
     pub fn commit(
         &self,
         upload: u64,
@@ -75,7 +76,8 @@ impl Store {
         answers
     }
 
-    /// Returns the file if the store has it already, otherwise verifies the upload and adds it to `ready`.
+    /// Returns the file if the store has it already, otherwise verifies the upload and adds it to
+    /// `ready`.
     fn end(
         &self,
         commit: &Commit,
@@ -154,9 +156,9 @@ impl Store {
         )))
     }
 
-    /// Makes files durable and visible, and returns a result for each. The order matters: first the contents are
-    /// made durable under temporary names, then the files are renamed, then the directories are made durable, and
-    /// only then do results report success.
+    /// Makes files durable and visible, and returns a result for each. The order matters: first the
+    /// contents are made durable under temporary names, then the files are renamed, then the
+    /// directories are made durable, and only then do results report success.
     fn publish(&self, ready: &[VerifiedFile]) -> Vec<Result<CommittedFile, StoreError>> {
         let sealed: Vec<_> = ready.iter().map(|ready| self.seal_content(ready)).collect();
         let contents: Vec<&File> = ready
@@ -179,7 +181,8 @@ impl Store {
             });
         }
 
-        // Sync even after a failure, because later commits expect existing directories to be durable.
+        // Sync even after a failure, because later commits expect existing directories to be
+        // durable.
         if self.sync_directories(&changed).is_err() {
             for answer in &mut answers {
                 *answer = Err(StoreError::Bad);
@@ -203,8 +206,8 @@ impl Store {
         self.disk.seal(&ready.file)
     }
 
-    /// Renames a durable file to its final name, and adds the changed directories to `changed`. `placed` has the
-    /// files that were renamed in the same batch.
+    /// Renames a durable file to its final name, and adds the changed directories to `changed`.
+    /// `placed` has the files that were renamed in the same batch.
     fn place(
         &self,
         ready: &VerifiedFile,
@@ -262,7 +265,8 @@ impl Store {
         Ok(committed)
     }
 
-    /// Syncs the files. For more than one it syncs the whole filesystem, which takes about as long as syncing one file.
+    /// Syncs the files. For more than one it syncs the whole filesystem, which takes about as long
+    /// as syncing one file.
     fn sync_contents(&self, contents: &[&File]) -> io::Result<()> {
         match contents {
             [] => Ok(()),

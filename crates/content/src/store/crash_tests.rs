@@ -1,5 +1,5 @@
-//! Tests with a crash or disk error before every step of a commit: afterwards a file is absent or complete, and all
-//! acknowledged files exist.
+//! Tests with a crash or disk error before every step of a commit: afterwards a file is absent or
+//! complete, and all acknowledged files exist.
 
 use std::path::Path;
 
@@ -147,7 +147,8 @@ fn a_full_disk_at_any_step_leaves_no_partial_file() {
     assert_eq!((0..).take_while(refuse).count(), 14);
 }
 
-/// Stores several files with one commit and one fault, then restarts. Returns whether the fault was reached.
+/// Stores several files with one commit and one fault, then restarts. Returns whether the fault was
+/// reached.
 fn survive_together(contents: &[Vec<u8>], fault: Fault) -> bool {
     let dir = tempfile::tempdir().expect("a directory");
     let (hit, answers, bad) = {
@@ -204,8 +205,8 @@ fn a_crash_before_any_step_of_a_batch_commit_loses_no_acknowledged_file() {
     let steps = (0..)
         .take_while(|step| survive_together(&some_contents(), Fault::Crash { step: *step }))
         .count();
-    // Create and reserve 4, 3 writes, hash and seal 4, sync, 6 directories and 3 renames, sync, the duplicate
-    // upload is deleted.
+    // Create and reserve 4, 3 writes, hash and seal 4, sync, 6 directories and 3 renames, sync, the
+    // duplicate upload is deleted.
     assert_eq!(steps, 4 * 2 + 3 + 4 * 2 + 1 + 6 + 3 + 1 + 1);
 }
 

@@ -1,4 +1,5 @@
-//! The system calls with which a store changes its directory. Tests can inject a failure before each of them.
+//! The system calls with which a store changes its directory. Tests can inject a failure before
+//! each of them.
 
 #[cfg(test)]
 pub(super) mod faults;
@@ -15,11 +16,11 @@ use rustix::fs::{FallocateFlags, SeekFrom, XattrFlags, seek};
 use rustix::io::Errno;
 use wire::Hash;
 
-/// The modification time of all sealed files: 1980-01-02, because some archive formats have no earlier year and the
-/// time must be valid in every time zone.
+/// The modification time of all sealed files: 1980-01-02, because some archive formats have no
+/// earlier year and the time must be valid in every time zone.
 pub const SEALED_AT: Duration = Duration::from_secs(315_619_200);
-/// User attribute with the full hash of a sealed file. If the filesystem has no user attributes the hash is
-/// computed again.
+/// User attribute with the full hash of a sealed file. If the filesystem has no user attributes the
+/// hash is computed again.
 const HASH_ATTRIBUTE: &std::ffi::CStr = c"user.zg.blake3";
 
 /// A system call that can fail.
@@ -42,8 +43,8 @@ pub(super) enum Step {
 /// The disk of one store.
 #[derive(Debug, Default)]
 pub(super) struct Disk {
-    /// Set by the first failed fsync and never cleared: the kernel may have marked the lost pages as clean, and a
-    /// second fsync would succeed although data is lost.
+    /// Set by the first failed fsync and never cleared: the kernel may have marked the lost pages
+    /// as clean, and a second fsync would succeed although data is lost.
     bad: AtomicBool,
     #[cfg(test)]
     pub(super) faults: std::sync::Mutex<faults::Faults>,
@@ -111,14 +112,15 @@ impl Disk {
         if length == 0 {
             return Ok(());
         }
-        // A filesystem may allocate all free space before it fails, and block other writers meanwhile. So check first.
-        // A large file must also leave some space free for small result files, and for a master on the same disk.
+        // A filesystem may allocate all free space before it fails, and block other writers
+        // meanwhile. So check first. A large file must also leave some space free for small result
+        // files, and for a master on the same disk.
         let reserve = length.min(node::disk::MASTER_FREE_BYTES_MIN);
         if free_bytes(file)? < length.saturating_add(reserve) {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
-        // Not posix_fallocate, which writes zeroes if the filesystem cannot reserve space. On such a filesystem, a full
-        // disk is detected by the later writes.
+        // Not posix_fallocate, which writes zeroes if the filesystem cannot reserve space. On such
+        // a filesystem, a full disk is detected by the later writes.
         match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, length) {
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
             result => Ok(result?),
@@ -166,7 +168,8 @@ impl Disk {
         self.create_directory(path).map(|_| ())
     }
 
-    /// Creates a directory. Returns false if it exists; otherwise the caller syncs the parent to make it durable.
+    /// Creates a directory. Returns false if it exists; otherwise the caller syncs the parent to
+    /// make it durable.
     pub(super) fn create_directory(&self, path: &Path) -> io::Result<bool> {
         if path.is_dir() {
             return Ok(false);
@@ -189,8 +192,8 @@ impl Disk {
             .inspect_err(|error| self.mark_bad("fsync of a directory", error))
     }
 
-    /// Makes all changes on the filesystem of `file` durable. Since Linux 5.8 this fails if a write was lost since
-    /// `file` was opened.
+    /// Makes all changes on the filesystem of `file` durable. Since Linux 5.8 this fails if a write
+    /// was lost since `file` was opened.
     pub(super) fn sync_filesystem(&self, file: &File) -> io::Result<()> {
         let sync = || Ok(rustix::fs::syncfs(file)?);
         self.step(Step::SyncFilesystem)
@@ -222,8 +225,8 @@ fn free_bytes(file: &File) -> io::Result<u64> {
     Ok(filesystem.f_bavail.saturating_mul(filesystem.f_frsize))
 }
 
-/// Calls `take` for each written range of a sparse file, or once for the whole file if the filesystem does not track
-/// holes.
+/// Calls `take` for each written range of a sparse file, or once for the whole file if the
+/// filesystem does not track holes.
 pub(super) fn extents(file: &File, mut take: impl FnMut(Range<u64>)) -> io::Result<()> {
     let mut at = 0;
     loop {

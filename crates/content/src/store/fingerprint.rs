@@ -10,7 +10,8 @@ pub(super) struct Fingerprint {
     pub(super) length: u64,
     /// Seconds and nanoseconds.
     modified: (i64, i64),
-    /// Seconds and nanoseconds. No program can set it, and it also changes with links and permissions.
+    /// Seconds and nanoseconds. No program can set it, and it also changes with links and
+    /// permissions.
     changed: (i64, i64),
 }
 
@@ -24,8 +25,8 @@ impl Fingerprint {
         }
     }
 
-    /// Whether the content is unchanged; links and permissions may differ. A write goes unnoticed if the writer resets
-    /// the modification time.
+    /// Whether the content is unchanged; links and permissions may differ. A write goes unnoticed
+    /// if the writer resets the modification time.
     pub(super) fn has_content_of(&self, other: &Self) -> bool {
         Self {
             changed: other.changed,
@@ -34,8 +35,8 @@ impl Fingerprint {
     }
 }
 
-/// The state of a cached file at the moment when a program opened it. The program's reads are not checked, so this is
-/// used afterwards to detect changes.
+/// The state of a cached file at the moment when a program opened it. The program's reads are not
+/// checked, so this is used afterwards to detect changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Observation {
     pub(super) modifications: u64,

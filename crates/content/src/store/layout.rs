@@ -61,7 +61,8 @@ impl StoreLayout {
         self.of(file).1.with_extension("out")
     }
 
-    /// Creates or checks the directory for `node`. The returned lock excludes other processes while it is open.
+    /// Creates or checks the directory for `node`. The returned lock excludes other processes while
+    /// it is open.
     pub(super) fn open(dir: &Path, node: NodeId) -> Result<(Self, File), StoreError> {
         let layout = Self {
             dir: dir.to_path_buf(),
@@ -89,7 +90,8 @@ impl StoreLayout {
     }
 
     fn lock(&self) -> io::Result<File> {
-        // Lock VERSION and not LOCK: the node's identity uses LOCK, and may be in the same directory.
+        // Lock VERSION and not LOCK: the node's identity uses LOCK, and may be in the same
+        // directory.
         let lock = File::open(self.dir.join("VERSION"))?;
         lock.try_lock()
             .map_err(|_| io::Error::other("another process has this store open"))?;
@@ -140,8 +142,8 @@ impl StoreLayout {
         Ok(())
     }
 
-    /// Makes all files durable. An earlier process may have ended between a rename and its fsync, and this process will
-    /// report every file that it finds as stored.
+    /// Makes all files durable. An earlier process may have ended between a rename and its fsync,
+    /// and this process will report every file that it finds as stored.
     pub(super) fn sync_all(&self) -> io::Result<()> {
         Ok(rustix::fs::syncfs(File::open(&self.dir)?)?)
     }

@@ -351,7 +351,8 @@ fn a_modified_file_is_unchecked_until_it_is_verified() {
     ));
     assert_eq!(store.damaged(file).expect("set aside").1, stat.length);
 
-    // A shortened file must not be sent from a mapping: reading beyond its end would kill the process.
+    // A shortened file must not be sent from a mapping: reading beyond its end would kill the
+    // process.
     put(&store, &content).expect("stored again");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).expect("permitted");
     fs::OpenOptions::new()

@@ -33,7 +33,8 @@ pub enum FetchError {
 }
 
 impl FetchError {
-    /// The error for a refusal with this code; `None` for a temporary one, after which the request can be repeated.
+    /// The error for a refusal with this code; `None` for a temporary one, after which the request
+    /// can be repeated.
     pub(crate) fn of_refusal(address: FileAddress, code: u16, detail: &[u8]) -> Option<Self> {
         match ErrorCode::from_number(code) {
             Some(ErrorCode::Busy | ErrorCode::NotReady) => None,

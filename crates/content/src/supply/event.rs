@@ -7,11 +7,13 @@ use crate::{BlockState, FetchError};
 /// Settings of a supply.
 #[derive(Clone, Copy, Debug)]
 pub struct SupplySettings {
-    /// Maximum blocks that are requested, or received and not yet verified. Fewer while holders answer slowly.
+    /// Maximum blocks that are requested, or received and not yet verified. Fewer while holders
+    /// answer slowly.
     pub blocks_in_flight_max: usize,
     /// Maximum number of files that are being fetched at a time.
     pub files_max: usize,
-    /// Request the blocks of a file from all its holders in turn, instead of from the first one that has it.
+    /// Request the blocks of a file from all its holders in turn, instead of from the first one
+    /// that has it.
     pub spreads: bool,
 }
 
@@ -66,9 +68,11 @@ pub enum Fetching {
 /// A task of the driver for one file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SupplyTask {
-    /// Open or create the file in the cache, and keep it open until `SupplyAction::Close`. Its length is known.
+    /// Open or create the file in the cache, and keep it open until `SupplyAction::Close`. Its
+    /// length is known.
     Open(Wanted),
-    /// Verify the payload of the last received message, which came from this holder, and write it as this block.
+    /// Verify the payload of the last received message, which came from this holder, and write it
+    /// as this block.
     Fill { block: u64, from: PeerId },
     /// Verify a block that was found in the cache.
     Check { block: u64 },
@@ -100,8 +104,8 @@ pub enum Outcome {
 pub enum SupplyEvent<'a> {
     /// All holders, in order of preference, with their names for error messages.
     Holders(&'a [(PeerId, String)]),
-    /// A request for data. It fails if it is not answered within `timeout`. If `timeout` is more than two seconds, it
-    /// restarts as long as data keeps arriving.
+    /// A request for data. It fails if it is not answered within `timeout`. If `timeout` is more
+    /// than two seconds, it restarts as long as data keeps arriving.
     Asked {
         ticket: SupplyTicket,
         wanted: Wanted,
@@ -166,7 +170,8 @@ pub enum SupplyAction {
         file: FileId,
         what: &'static str,
     },
-    /// For the log: this holder sent wrong data for several files, and is now used only as a last resort.
+    /// For the log: this holder sent wrong data for several files, and is now used only as a last
+    /// resort.
     Rest { holder: PeerId },
     /// Close the file in the cache.
     Close { file: FileId },

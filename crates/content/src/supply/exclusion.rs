@@ -1,7 +1,7 @@
 //! Exclusions: parts of a file that are temporarily not requested from a holder.
 //!
-//! Wrong data excludes a holder only for that part of that file, and only for a few seconds: its copy may have been
-//! repaired since.
+//! Wrong data excludes a holder only for that part of that file, and only for a few seconds: its
+//! copy may have been repaired since.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,8 @@ use crate::FetchError;
 /// A part of a file: the unit of requests and exclusions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Part {
-    /// The file as a whole. In an exclusion it covers the outline and all blocks; a request for it fetches only the
-    /// length.
+    /// The file as a whole. In an exclusion it covers the outline and all blocks; a request for it
+    /// fetches only the length.
     File,
     Outline,
     Block(u64),

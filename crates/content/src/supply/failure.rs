@@ -4,8 +4,8 @@ use super::holders::FILES_MAX;
 use super::*;
 
 impl Supply {
-    /// Excludes a holder that sent wrong data. If a wrong file length could be the cause, also excludes the holder that
-    /// reported the length.
+    /// Excludes a holder that sent wrong data. If a wrong file length could be the cause, also
+    /// excludes the holder that reported the length.
     pub(super) fn on_wrong_data(
         &mut self,
         file: FileId,
@@ -20,8 +20,8 @@ impl Supply {
         let Some((_, reporter)) = entry.reported else {
             return;
         };
-        // The outline is verified and has a value for each block, so the length affects only the size of the last
-        // block.
+        // The outline is verified and has a value for each block, so the length affects only the
+        // size of the last block.
         let is_length_right =
             matches!(part, Part::Block(block) if block + 1 < entry.blocks.len() as u64);
         if !is_length_right {
@@ -67,7 +67,8 @@ impl Supply {
         }
     }
 
-    /// The error if every holder sent wrong data for this part or refused it; `None` if a holder may still send it.
+    /// The error if every holder sent wrong data for this part or refused it; `None` if a holder
+    /// may still send it.
     pub(super) fn why_unavailable(&self, file: FileId, part: Part) -> Option<FetchError> {
         let address = FileAddress { file, piece: None };
         let exclusions = &self.files.get(&file)?.exclusions;
@@ -108,7 +109,8 @@ impl Supply {
         .or(refusal.cloned())
     }
 
-    /// Fails the tickets that need a block which no holder can send. Other blocks are still fetched on demand.
+    /// Fails the tickets that need a block which no holder can send. Other blocks are still fetched
+    /// on demand.
     pub(super) fn fail_block(&mut self, file: FileId, block: u64, why: &FetchError) {
         let entry = self.files.get_mut(&file).expect("the caller has the file");
         entry.set(block, BlockProgress::Absent);

@@ -19,14 +19,15 @@ pub(super) struct HolderView {
     pub(super) silent_since: Instant,
     /// Response time of the last answered request.
     pub(super) response_time: Duration,
-    /// Set after wrong data for several files. Until this time, the holder is used only as a last resort.
+    /// Set after wrong data for several files. Until this time, the holder is used only as a last
+    /// resort.
     pub(super) rests_until: Option<Instant>,
     /// Set if the holder is busy. It gets no requests until this time.
     pub(super) pauses_until: Option<Instant>,
     /// Set after a timeout. Until this time, the holder is used only as a last resort.
     pub(super) slow_until: Option<Instant>,
-    /// Set from a timeout until the holder's next message: the time of its next probe. Meanwhile blocks are not spread
-    /// to it, because each would delay its reader by another timeout.
+    /// Set from a timeout until the holder's next message: the time of its next probe. Meanwhile
+    /// blocks are not spread to it, because each would delay its reader by another timeout.
     pub(super) probe_at: Option<Instant>,
     /// Files that it did not have ready, and when to ask for them again.
     not_ready: BTreeMap<FileId, Instant>,
@@ -38,7 +39,8 @@ impl HolderView {
         self.slow_until = None;
     }
 
-    /// Records that the holder does not have a file ready. With several such files the holder itself is paused.
+    /// Records that the holder does not have a file ready. With several such files the holder
+    /// itself is paused.
     pub(super) fn on_not_ready(&mut self, file: FileId, until: Instant) {
         self.not_ready.insert(file, until);
         if self.not_ready.len() >= FILES_MAX {
@@ -78,8 +80,8 @@ impl HolderViews {
         self.by_peer.contains_key(&peer)
     }
 
-    /// Returns a holder, which must be known. The holder of a pending request always is, because requests to removed
-    /// holders are dropped.
+    /// Returns a holder, which must be known. The holder of a pending request always is, because
+    /// requests to removed holders are dropped.
     pub(super) fn get(&self, peer: PeerId) -> &HolderView {
         &self.by_peer[&peer]
     }
@@ -120,8 +122,8 @@ impl HolderViews {
             })
     }
 
-    /// Chooses the holder of a block so that all holders of the file share the work. They take turns, but a
-    /// holder that answers slowly is skipped while it has open requests.
+    /// Chooses the holder of a block so that all holders of the file share the work. They take
+    /// turns, but a holder that answers slowly is skipped while it has open requests.
     pub(super) fn in_turn(
         &self,
         turn: usize,

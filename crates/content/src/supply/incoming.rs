@@ -75,7 +75,8 @@ struct Stream {
 #[derive(Debug)]
 pub(super) struct IncomingFile {
     pub(super) wanted: Wanted,
-    /// If `wanted` has no length: the length that a holder reported, and that holder. The length may be wrong.
+    /// If `wanted` has no length: the length that a holder reported, and that holder. The length
+    /// may be wrong.
     pub(super) reported: Option<(u64, PeerId)>,
     pub(super) stage: FileStage,
     pub(super) is_unsealable: bool,
@@ -178,7 +179,8 @@ impl IncomingFile {
             // Sealing the file answers all its tickets.
             NeededData::Whole => false,
             NeededData::Length if self.wanted.length.is_some() => true,
-            // A length that a holder reported is confirmed by the only block, or by an outline of the right size.
+            // A length that a holder reported is confirmed by the only block, or by an outline of
+            // the right size.
             NeededData::Length if self.blocks.len() == 1 => self.is_complete(),
             NeededData::Length => self.has_outline(),
             NeededData::Range { .. } => self.has_outline() && self.missing(need).is_empty(),
@@ -199,7 +201,8 @@ impl IncomingFile {
             .collect()
     }
 
-    /// The blocks that `need` demands; none for `NeededData::Whole`, which is fetched with a lower priority.
+    /// The blocks that `need` demands; none for `NeededData::Whole`, which is fetched with a lower
+    /// priority.
     fn blocks_of(&self, need: NeededData) -> Range<u64> {
         let count = self.blocks.len() as u64;
         match need {
@@ -230,7 +233,8 @@ impl IncomingFile {
             .collect()
     }
 
-    /// Marks a block as queued. Returns false if it is queued with this priority already, or needs no request.
+    /// Marks a block as queued. Returns false if it is queued with this priority already, or needs
+    /// no request.
     pub(super) fn enqueue(&mut self, block: u64, priority: Priority) -> bool {
         if self.stage != FileStage::Ready {
             return false;

@@ -3,8 +3,8 @@
 use super::*;
 
 impl Supply {
-    /// Requeues a part whose request failed, if the part is still needed. Read-ahead is not repeated: the next read
-    /// queues it.
+    /// Requeues a part whose request failed, if the part is still needed. Read-ahead is not
+    /// repeated: the next read queues it.
     pub(super) fn requeue(&mut self, file: FileId, part: Part) {
         let Some(entry) = self.files.get_mut(&file) else {
             return;
@@ -141,7 +141,8 @@ impl Supply {
         false
     }
 
-    /// Requests the length or the next part of the outline. Returns false if no holder may be asked for it now.
+    /// Requests the length or the next part of the outline. Returns false if no holder may be asked
+    /// for it now.
     fn request_metadata(&mut self, file: FileId) -> bool {
         let Some(entry) = self.files.get_mut(&file) else {
             return true;
@@ -204,8 +205,8 @@ impl Supply {
         true
     }
 
-    /// Verifies a block that is in the cache already, or requests it. Returns false if no holder may be asked for it
-    /// now.
+    /// Verifies a block that is in the cache already, or requests it. Returns false if no holder
+    /// may be asked for it now.
     fn start_block(&mut self, file: FileId, block: u64) -> bool {
         let entry = self
             .files
@@ -279,7 +280,8 @@ impl Supply {
         });
     }
 
-    /// Sends an empty request to a holder that has stopped answering. Nothing waits for the response.
+    /// Sends an empty request to a holder that has stopped answering. Nothing waits for the
+    /// response.
     fn probe(&mut self, file: FileId) {
         let Some(to) = self.holders.take_probe(self.now) else {
             return;

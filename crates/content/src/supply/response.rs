@@ -33,7 +33,8 @@ impl Supply {
         self.on_response(&request, response, payload_length);
     }
 
-    /// Checks a response against its request, and uses the length, block or part of the outline in it.
+    /// Checks a response against its request, and uses the length, block or part of the outline in
+    /// it.
     fn on_response(&mut self, request: &SentRequest, response: &FileResponse, payload_length: u64) {
         let file = request.file;
         let from = request.to;
@@ -47,7 +48,8 @@ impl Supply {
         }
 
         if entry.length() != Some(response.file_length) {
-            // One of two holders reported a wrong length. Suspect the first: its report was never confirmed.
+            // One of two holders reported a wrong length. Suspect the first: its report was never
+            // confirmed.
             let suspect = entry.reported.map_or(from, |(_, reporter)| reporter);
             self.requeue(file, request.part);
             return self.on_wrong_data(file, suspect, Part::File, "the file length differs");
@@ -95,7 +97,8 @@ impl Supply {
         self.start_task(file, SupplyTask::Fill { block, from });
     }
 
-    /// Uses a block that arrives after its request timed out, if it is still needed: files never change.
+    /// Uses a block that arrives after its request timed out, if it is still needed: files never
+    /// change.
     fn on_late_response(&mut self, from: PeerId, response: &FileResponse, payload_length: u64) {
         let file = response.file_uuid;
         let offset = response.offset;
@@ -112,8 +115,8 @@ impl Supply {
             && entry.length() == Some(response.file_length)
             && match entry.blocks.get(block as usize) {
                 Some(BlockProgress::Queued { .. } | BlockProgress::Requested) => true,
-                // A file that is fetched whole needs every block. A muted file can use any block too: once one arrives,
-                // its reads no longer fail at once.
+                // A file that is fetched whole needs every block. A muted file can use any block
+                // too: once one arrives, its reads no longer fail at once.
                 Some(BlockProgress::Absent) => {
                     entry.how == Fetching::Whole || entry.muted.is_some()
                 }
@@ -140,7 +143,8 @@ impl Supply {
         }
     }
 
-    /// Marks earlier requests to the same holder as overtaken, and adapts the window to the response time.
+    /// Marks earlier requests to the same holder as overtaken, and adapts the window to the
+    /// response time.
     fn on_answer(&mut self, number: u64, request: &SentRequest) {
         let response_time = self.now.since(request.at);
         let holder = self.holders.get_mut(request.to);
@@ -163,7 +167,8 @@ impl Supply {
         }
     }
 
-    /// Restarts the timeouts of requests to this holder, and of all tickets except those that wait for another holder.
+    /// Restarts the timeouts of requests to this holder, and of all tickets except those that wait
+    /// for another holder.
     pub(super) fn on_moving(&mut self, from: PeerId) {
         if !self.holders.is_known(from) {
             return;

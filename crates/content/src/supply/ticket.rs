@@ -32,8 +32,9 @@ impl Supply {
         );
         let entry = self.files.get_mut(&file).expect("added above");
         entry.tickets.insert(ticket, need);
-        // The kernel repeats failed reads at once, so a read keeps the exclusions. Any other request is a fresh
-        // attempt, and a holder's copy may have been repaired since, so it clears them.
+        // The kernel repeats failed reads at once, so a read keeps the exclusions. Any other
+        // request is a fresh attempt, and a holder's copy may have been repaired since, so it
+        // clears them.
         if !matches!(need, NeededData::Range { .. }) {
             entry.exclusions = Exclusions::default();
         }
@@ -46,8 +47,8 @@ impl Supply {
         self.queue_metadata(file);
         self.answer_or_queue(file, ticket);
 
-        // After a recent failure, fail the ticket at once, except for `NeededData::Whole`: its timeout is long enough
-        // to wait for a storage node that is restarting.
+        // After a recent failure, fail the ticket at once, except for `NeededData::Whole`: its
+        // timeout is long enough to wait for a storage node that is restarting.
         let entry = self.files.get(&file);
         let muted = entry
             .and_then(|entry| entry.muted.as_ref())
@@ -93,8 +94,8 @@ impl Supply {
         }
 
         if known != before {
-            // The file was opened without this hash or length, so restart it. Dequeue it first, because it is queued
-            // under its old length.
+            // The file was opened without this hash or length, so restart it. Dequeue it first,
+            // because it is queued under its old length.
             self.remove_from_queues(file);
             self.files.get_mut(&file).expect("found above").wanted = known;
             self.restart(file);
@@ -168,8 +169,9 @@ impl Supply {
         }
     }
 
-    /// Closes files without tickets to make room for another file. Lazily fetched files go first, starting with those
-    /// that are not muted (see `MUTE_TIME`). Files that are fetched whole are closed only if the new file has a ticket.
+    /// Closes files without tickets to make room for another file. Lazily fetched files go first,
+    /// starting with those that are not muted (see `MUTE_TIME`). Files that are fetched whole are
+    /// closed only if the new file has a ticket.
     fn make_room(&mut self, has_ticket: bool) -> bool {
         let now = self.now;
         let is_muted =

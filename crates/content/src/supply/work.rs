@@ -143,7 +143,8 @@ impl Supply {
     fn on_ready(&mut self, file: FileId) {
         let entry = self.files.get_mut(&file).expect("the caller has the file");
         entry.stage = FileStage::Ready;
-        // Verifying blocks that are in the cache needs no network, and afterwards the file can be sealed.
+        // Verifying blocks that are in the cache needs no network, and afterwards the file can be
+        // sealed.
         let how = if entry.is_all_in_cache() {
             Fetching::Whole
         } else {

@@ -90,7 +90,8 @@ impl Builder {
         supply
     }
 
-    /// Builds a supply whose file is open and has its outline but no blocks. The request window has its maximum size.
+    /// Builds a supply whose file is open and has its outline but no blocks. The request window has
+    /// its maximum size.
     pub fn ready(self) -> SupplyTest {
         let warm = self.settings.blocks_in_flight_max as u64;
         let blocks = vec![BlockState::Absent; content::blocks(self.length) as usize];

@@ -1,5 +1,5 @@
-//! Property tests: random events, with holders that are slow, silent, busy or wrong. Each ticket is answered or fails
-//! before its deadline, and is never answered with unverified data.
+//! Property tests: random events, with holders that are slow, silent, busy or wrong. Each ticket is
+//! answered or fails before its deadline, and is never answered with unverified data.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -74,7 +74,8 @@ fn incident() -> impl Strategy<Value = Incident> {
     ]
 }
 
-/// A file and the state of its blocks in the cache. There is no real content: flags record whether data is correct.
+/// A file and the state of its blocks in the cache. There is no real content: flags record whether
+/// data is correct.
 struct File {
     wanted: Wanted,
     length: u64,
@@ -537,7 +538,8 @@ fn can_be_had(copies: &FileCopies, length: u64, need: NeededData) -> Option<bool
     is_sure.then_some(can)
 }
 
-/// Runs the requests without advancing the time. Returns the actual and the expected result of each.
+/// Runs the requests without advancing the time. Returns the actual and the expected result of
+/// each.
 fn all_at_once(
     files: &[FileCopies],
     asks: &[(usize, NeededData)],

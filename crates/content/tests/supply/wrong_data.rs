@@ -1,5 +1,5 @@
-//! Tests with holders that send wrong data. A wrong block is requested from another holder and does not affect other
-//! blocks. A read fails at once if every holder's copy of the block is wrong.
+//! Tests with holders that send wrong data. A wrong block is requested from another holder and does
+//! not affect other blocks. A read fails at once if every holder's copy of the block is wrong.
 
 use content::{BlockState, Fetching, NeededData, Outcome};
 use wire::{Duration, ErrorCode};

@@ -12,7 +12,8 @@ use super::subject::{
 };
 use crate::messages::balancer_heartbeat;
 
-/// A body that starts with the credit of a worker on which `holding` short chunks run, and the length of the credit.
+/// A body that starts with the credit of a worker on which `holding` short chunks run, and the
+/// length of the credit.
 pub(super) fn with_credit(number: u64, holding: u32, rest: &[u8]) -> (Vec<u8>, u32) {
     let total = Resources {
         cpus_milli: 2_000,

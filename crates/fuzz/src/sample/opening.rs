@@ -34,8 +34,8 @@ pub fn master_opening() -> Vec<Vec<u8>> {
     frames
 }
 
-/// Makes a load balancer the primary. One worker is full of chunks, and then gets a reserved container; the other has a
-/// job that was placed on it, as copies are.
+/// Makes a load balancer the primary. One worker is full of chunks, and then gets a reserved
+/// container; the other has a job that was placed on it, as copies are.
 pub fn balancer_opening() -> Vec<Vec<u8>> {
     let submits = [
         submit(1, JOBS[0], &plain_spec()),

@@ -79,8 +79,8 @@ fn admitted_messages_are_allowed_for_their_sender() {
                     }
                 }
 
-                // A node's own key may send only as that node; other connections only as the node of their first
-                // message.
+                // A node's own key may send only as that node; other connections only as the node
+                // of their first message.
                 let owned = matches!(grant, Grant::Certificate { node: Some(_), .. });
                 assert!(owned || bound.is_none_or(|bound| bound == admitted.node));
             }

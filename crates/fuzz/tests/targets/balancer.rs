@@ -57,7 +57,8 @@ fn a_load_balancer_survives_any_message() {
         let mut actions = Vec::new();
         load_balancer.step(Event::Tick, now, &mut actions);
 
-        // Values that the next answer should contain: a request number, and the log index of the last watch.
+        // Values that the next answer should contain: a request number, and the log index of the
+        // last watch.
         let mut requests = vec![1];
         let mut after = 0;
         while !plan.is_over() {

@@ -1,7 +1,8 @@
 //! Fuzz targets: no input may crash a decoder or a core.
 //!
-//! By default, each target runs the same inputs every time. With `BOLERO_RANDOM_TEST_TIME_MS=300000`
-//! it runs fresh ones for five minutes, and a failure prints the `BOLERO_RANDOM_SEED` that replays it.
+//! By default, each target runs the same inputs every time. With
+//! `BOLERO_RANDOM_TEST_TIME_MS=300000` it runs fresh ones for five minutes, and a failure prints
+//! the `BOLERO_RANDOM_SEED` that replays it.
 
 mod admission;
 mod apply;

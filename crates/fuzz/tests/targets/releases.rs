@@ -1,4 +1,5 @@
-//! This version reads the messages of every release, as `tests/releases/VERSION/messages.json` has recorded them.
+//! This version reads the messages of every release, as `tests/releases/VERSION/messages.json` has
+//! recorded them.
 //!
 //! `cargo xtask release` sets `RECORD_RELEASE` to the folder that gets those of this version.
 

@@ -22,12 +22,14 @@ use wire::{
 
 use crate::for_each_plan;
 
-/// Maximum allocation for an input of this length. Decoded records take more space than their bytes.
+/// Maximum allocation for an input of this length. Decoded records take more space than their
+/// bytes.
 fn room_for(bytes: &[u8]) -> usize {
     64 * 1024 + 64 * bytes.len()
 }
 
-/// Decodes a record, and checks that it survives a round trip through its encoding. Returns false if it is invalid.
+/// Decodes a record, and checks that it survives a round trip through its encoding. Returns false
+/// if it is invalid.
 fn check_encoding<T: PartialEq + Debug>(
     bytes: &[u8],
     decode: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,

@@ -1,4 +1,5 @@
-//! A worker that receives any message from load balancers and masters, and whose actions may have any outcome.
+//! A worker that receives any message from load balancers and masters, and whose actions may have
+//! any outcome.
 
 use fuzz::plan::{field, set_field};
 use fuzz::{Plan, sample};
@@ -57,7 +58,8 @@ fn likely_sender(frame: &[u8]) -> PeerId {
     }
 }
 
-/// Completes an action with one of its possible results. Does nothing for actions that have no result.
+/// Completes an action with one of its possible results. Does nothing for actions that have no
+/// result.
 fn perform(
     worker: &mut Worker,
     order: &Action,

@@ -1,4 +1,5 @@
-//! A back end of `zg alloc`: the shell commands that submit, list and cancel allocations. doc/alloc.md describes the file.
+//! A back end of `zg alloc`: the shell commands that submit, list and cancel allocations.
+//! doc/alloc.md describes the file.
 
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::process::CommandExt;
@@ -56,7 +57,8 @@ impl Templates {
             .map_err(|why| Failure::usage(format!("the back end {word} is not valid: {why}")))
     }
 
-    /// Refuses Ziggurat's own Slurm commands: the allocations would wait for the workers that they are to start.
+    /// Refuses Ziggurat's own Slurm commands: the allocations would wait for the workers that they
+    /// are to start.
     pub fn check_commands(&self) -> Result<(), Failure> {
         for (name, template) in [
             ("sbatch", &self.submit),
@@ -172,7 +174,8 @@ enum RunError {
     Failed { status: ExitStatus, stderr: String },
 }
 
-/// The streams are files without names, so that a process that the command leaves behind blocks nothing.
+/// The streams are files without names, so that a process that the command leaves behind blocks
+/// nothing.
 fn run_with_timeout(command: &mut Command, input: &str) -> Result<String, RunError> {
     let mut stdin = tempfile::tempfile()?;
     let stdout = tempfile::tempfile()?;

@@ -1,7 +1,8 @@
 //! Decides which allocations to submit and to cancel. It performs no I/O and reads no clock.
 //!
-//! The other system's queue is the only state that matters. What the planner remembers only makes it more careful: it
-//! acts on a demand that two polls in a row have shown, and it pauses after failures.
+//! The other system's queue is the only state that matters. What the planner remembers only makes
+//! it more careful: it acts on a demand that two polls in a row have shown, and it pauses after
+//! failures.
 
 use std::collections::BTreeMap;
 
@@ -70,7 +71,8 @@ impl Planner {
         }
     }
 
-    /// Takes this allocator's allocations, those that should start last at the end, and the demand after them.
+    /// Takes this allocator's allocations, those that should start last at the end, and the demand
+    /// after them.
     pub fn on_poll(
         &mut self,
         listed: &[Allocation],
@@ -229,7 +231,8 @@ impl Planner {
         self.pause.unwrap_or_default()
     }
 
-    /// The numbers of allocations whose workers are yet to come, and of those whose workers have registered.
+    /// The numbers of allocations whose workers are yet to come, and of those whose workers have
+    /// registered.
     pub fn counts(&self) -> (usize, usize) {
         let wanted = || self.tracked.values().filter(|tracked| !tracked.is_canceled);
         let running = wanted().filter(|tracked| tracked.has_registered).count();
@@ -250,7 +253,8 @@ impl Planner {
 mod tests {
     use super::*;
 
-    /// Polls at a time in seconds. Each word is a name and `:p` (pending), `:s` (starting), `:r` (registered) or `:e`.
+    /// Polls at a time in seconds. Each word is a name and `:p` (pending), `:s` (starting), `:r`
+    /// (registered) or `:e`.
     fn poll(planner: &mut Planner, seconds: u64, allocations: &str, workers: u64) -> String {
         let mut listed = Vec::new();
         let mut demand = WorkerDemand {

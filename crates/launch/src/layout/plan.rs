@@ -31,7 +31,8 @@ pub struct Place {
 pub enum PlaceKind {
     /// This machine, on any free port of its loopback address.
     Loopback,
-    /// This machine, on all its addresses. `address` is the setting, and `port` is preferred if it is free.
+    /// This machine, on all its addresses. `address` is the setting, and `port` is preferred if it
+    /// is free.
     Here {
         address: Option<String>,
         port: Option<u16>,
@@ -101,7 +102,8 @@ pub struct NodePlan {
     pub certificate: Certificate,
     /// The address that its control socket binds.
     pub bind: String,
-    /// The same for the second socket, which masters use for Raft and storage nodes for bulk transfers.
+    /// The same for the second socket, which masters use for Raft and storage nodes for bulk
+    /// transfers.
     pub second_bind: String,
     /// The setting `address`.
     pub address: Option<String>,
@@ -111,7 +113,8 @@ pub struct NodePlan {
 }
 
 impl NodePlan {
-    /// Plans a process of the cluster in `cluster`. Its directory and certificate are created if there are none.
+    /// Plans a process of the cluster in `cluster`. Its directory and certificate are created if
+    /// there are none.
     pub fn new(cluster: &Path, place: Place, ports: &mut FreePorts) -> Result<Self, Failure> {
         let Place {
             name,
@@ -187,7 +190,8 @@ fn binds_at(host: &str, port: u16) -> (String, String) {
     )
 }
 
-/// Picks free ports of this machine. Each stays bound until all are picked, so that none is picked twice.
+/// Picks free ports of this machine. Each stays bound until all are picked, so that none is picked
+/// twice.
 #[derive(Default)]
 pub struct FreePorts {
     held: Vec<TcpListener>,
@@ -210,8 +214,8 @@ impl BoundEndpoints {
 }
 
 impl FreePorts {
-    /// The endpoints of a process on this machine. Those in an existing settings file are kept, because other processes
-    /// may refer to them.
+    /// The endpoints of a process on this machine. Those in an existing settings file are kept,
+    /// because other processes may refer to them.
     fn binds(&mut self, dir: &ProcessDir, role: Role) -> Result<(String, String), Failure> {
         let bound = if dir.is_complete() {
             BoundEndpoints::of(dir)?

@@ -18,8 +18,8 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Blocks the signals in this thread and in threads that are started later. SIGHUP has no effect, unless
-    /// `stops_at_hangup`.
+    /// Blocks the signals in this thread and in threads that are started later. SIGHUP has no
+    /// effect, unless `stops_at_hangup`.
     pub fn take(stops_at_hangup: bool) -> Result<Signals, Failure> {
         let failed = || {
             Failure::new(
@@ -28,14 +28,16 @@ impl Signals {
             )
         };
 
-        // SAFETY: the set is initialised by `sigemptyset` before it is used; the calls keep no pointer to it.
+        // SAFETY: the set is initialised by `sigemptyset` before it is used; the calls keep no
+        // pointer to it.
         let fd = unsafe {
             let mut set: libc::sigset_t = std::mem::zeroed();
             libc::sigemptyset(&mut set);
             for signal in [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGCHLD] {
                 libc::sigaddset(&mut set, signal);
             }
-            // A write to a closed terminal or pipe must not end this process before it has cleaned up.
+            // A write to a closed terminal or pipe must not end this process before it has cleaned
+            // up.
             libc::signal(libc::SIGPIPE, libc::SIG_IGN);
             if libc::sigprocmask(libc::SIG_BLOCK, &set, std::ptr::null_mut()) != 0 {
                 return Err(failed());

@@ -27,7 +27,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Fails unless `sender` may act for `contract`. An account acts for itself, and operators act for contracts.
+    /// Fails unless `sender` may act for `contract`. An account acts for itself, and operators act
+    /// for contracts.
     pub(crate) fn expect_authority(&self, sender: Name, contract: Name) -> Result<()> {
         let may_act = sender == contract || self.is_operator(sender);
         ensure!(
@@ -100,7 +101,8 @@ impl Ledger {
         Ok(tid)
     }
 
-    /// Opens an account without a key, as which a project is funded. Does nothing if the name is taken.
+    /// Opens an account without a key, as which a project is funded. Does nothing if the name is
+    /// taken.
     pub fn open_project(&mut self, name: Name, epoch_us: u64) -> Applied {
         if self.account(name).is_some() {
             return self.unchanged(Ok(()));

@@ -1,6 +1,8 @@
-//! Admission: the owner of a protocol lets a node of another account run its jobs, with a stated number of CPUs.
+//! Admission: the owner of a protocol lets a node of another account run its jobs, with a stated
+//! number of CPUs.
 //!
-//! A node reports its own run times, so they cannot be trusted. The number of CPUs bounds what it can be paid.
+//! A node reports its own run times, so they cannot be trusted. The number of CPUs bounds what it
+//! can be paid.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +57,8 @@ impl Ledger {
                 && pay.amount >= price.amount
     }
 
-    /// The protocol whose workers `sender` chooses: its own, or the main one if it acts for the jobs contract.
+    /// The protocol whose workers `sender` chooses: its own, or the main one if it acts for the
+    /// jobs contract.
     fn protocol_of_sender(&self, sender: Name, researcher: Name) -> Result<ProtocolKey> {
         if self.protocol(sender, researcher).is_some() {
             self.expect_connected()?;
@@ -166,7 +169,8 @@ impl Ledger {
         );
     }
 
-    /// Ends the admission of a worker's nodes, or of one of them. The worker's row stays while something is owed.
+    /// Ends the admission of a worker's nodes, or of one of them. The worker's row stays while
+    /// something is owed.
     pub(crate) fn delete_worker(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (worker, researcher, node) =
             unpack(body, |from| (from.name(), from.name(), from.node()))?;

@@ -1,6 +1,8 @@
-//! Agreements from their purchase to the settlement: acknowledgement, the end of leases, and reputation.
+//! Agreements from their purchase to the settlement: acknowledgement, the end of leases, and
+//! reputation.
 //!
-//! The masters run the client's job on the bought workers. What that job does changes neither pay nor reputation.
+//! The masters run the client's job on the bought workers. What that job does changes neither pay
+//! nor reputation.
 
 use super::leases::BLOCK_US;
 use crate::arguments::unpack;
@@ -126,7 +128,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Acknowledges an agreement for the worker with this lease, in the first block in which its node is up.
+    /// Acknowledges an agreement for the worker with this lease, in the first block in which its
+    /// node is up.
     pub(super) fn on_worker_up(&mut self, address: Address, lease: LeaseId) {
         let height = self.height();
         let mut workers = self.market.agreement(address).workers.iter_mut();
@@ -140,7 +143,8 @@ impl Ledger {
         }
     }
 
-    /// Attaches a job to an agreement. The masters have already checked that the job exists and is waiting.
+    /// Attaches a job to an agreement. The masters have already checked that the job exists and is
+    /// waiting.
     pub(crate) fn attach_job(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (address, job) = unpack(body, |from| (from.array(), from.uuid()))?;
         let agreement = self.expect_agreement(address)?;
@@ -180,8 +184,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Ends an account's part in an open agreement: all of it for the client, otherwise its own lease. Returns false if
-    /// it has none.
+    /// Ends an account's part in an open agreement: all of it for the client, otherwise its own
+    /// lease. Returns false if it has none.
     pub(super) fn leave_agreement(&mut self, address: Address, account: Name) -> bool {
         let agreement = &self.market.agreements[&address];
         if agreement.is_open() && agreement.client == account {
@@ -209,8 +213,8 @@ impl Ledger {
         true
     }
 
-    /// Handles missed acknowledgements, then draws new testers, then settles expired agreements. Each step processes
-    /// the agreements in the order of purchase.
+    /// Handles missed acknowledgements, then draws new testers, then settles expired agreements.
+    /// Each step processes the agreements in the order of purchase.
     pub(crate) fn tick_market(&mut self) {
         let height = self.height();
         let rules = self.market.rules.clone();

@@ -1,8 +1,9 @@
 //! Testers and checks: how the market learns that a worker is able to compute.
 //!
-//! The testers of an agreement are other nodes, drawn at random. They and the bought workers run the same short job,
-//! which the operators define. They never see the client's job, so a tester can neither read nor decide its results.
-//! The first check ends before that job starts, so that the client cannot make a worker fail it.
+//! The testers of an agreement are other nodes, drawn at random. They and the bought workers run
+//! the same short job, which the operators define. They never see the client's job, so a tester can
+//! neither read nor decide its results. The first check ends before that job starts, so that the
+//! client cannot make a worker fail it.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +22,8 @@ use crate::{Digest, Name, NodeUuid, Offer, Result};
 
 /// The longest that a check takes, in blocks.
 const CHECK_BLOCKS: u64 = 30;
-/// A tester is not drawn if one CPU of it costs more than this many times a whole bought worker. Otherwise one offer
-/// could make every purchase too dear.
+/// A tester is not drawn if one CPU of it costs more than this many times a whole bought worker.
+/// Otherwise one offer could make every purchase too dear.
 const PRICE_FACTOR_MAX: i128 = 10;
 /// The script of the built-in check.
 const BUILT_IN_CHECK: &str = r#"x=$CHECK_SEED; for i in $(seq 20); do x=$({ echo "$x"; seq 20000; } | sha256sum) || exit; done; echo "$x""#;
@@ -165,8 +166,8 @@ impl Ledger {
             .filter(|tester| self.leases.open.contains(&tester.lease))
     }
 
-    /// Replaces each tester with one that is not dearer, if there is one. The new one gets the escrow of the old one, so
-    /// the client never pays more than at the purchase.
+    /// Replaces each tester with one that is not dearer, if there is one. The new one gets the
+    /// escrow of the old one, so the client never pays more than at the purchase.
     pub(super) fn rotate_testers(&mut self, address: Address) {
         let current: Vec<Tester> = self
             .current_testers(&self.market.agreements[&address])
@@ -234,8 +235,8 @@ impl Ledger {
         })
     }
 
-    /// Ends a check if nothing more can be learned from it: all nodes have answered, a majority that has all workers
-    /// agrees, or its time is over. Otherwise changes nothing.
+    /// Ends a check if nothing more can be learned from it: all nodes have answered, a majority
+    /// that has all workers agrees, or its time is over. Otherwise changes nothing.
     pub fn end_check(
         &mut self,
         address: Address,

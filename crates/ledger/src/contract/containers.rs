@@ -1,6 +1,7 @@
 //! Reserved containers: which ones the masters must run, and their results.
 //!
-//! The masters run each container as a job on its node, and report its state here. That state does not change the pay.
+//! The masters run each container as a job on its node, and report its state here. That state does
+//! not change the pay.
 
 use serde_json::Value;
 
@@ -20,8 +21,8 @@ use crate::{Name, Result, WorkloadId};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ActiveWorkload {
     pub id: WorkloadId,
-    /// Uuid of the container's job. It is unpredictable until the last signature, so no other job can take it
-    /// first.
+    /// Uuid of the container's job. It is unpredictable until the last signature, so no other job
+    /// can take it first.
     pub job: [u8; 16],
     pub category: Category,
     /// True if the workload has to be deleted.
@@ -67,8 +68,8 @@ impl Ledger {
             .collect()
     }
 
-    /// If a command registers a reservation: its customer, unless the sender may not order for that one, and the fields
-    /// that must hold names of the customer's secrets, each with its value.
+    /// If a command registers a reservation: its customer, unless the sender may not order for that
+    /// one, and the fields that must hold names of the customer's secrets, each with its value.
     pub fn secrets_in(&self, command: &[u8]) -> (Option<Name>, Vec<(String, String)>) {
         let command = SignedCommand::decode(command)
             .ok()
@@ -222,7 +223,8 @@ impl Ledger {
     }
 }
 
-/// The order in a `register_reservation`, and the tid of its customer. Null and 0 if it is malformed.
+/// The order in a `register_reservation`, and the tid of its customer. Null and 0 if it is
+/// malformed.
 fn order_in(body: &[u8]) -> (Value, u32) {
     let fields = unpack(body, |from| {
         (
@@ -237,7 +239,8 @@ fn order_in(body: &[u8]) -> (Value, u32) {
         .unwrap_or_default()
 }
 
-/// The words of an entry point: a list in JSON, as in a Dockerfile, or else a text with spaces between them.
+/// The words of an entry point: a list in JSON, as in a Dockerfile, or else a text with spaces
+/// between them.
 fn words_of(entrypoint: &str) -> Vec<String> {
     serde_json::from_str(entrypoint)
         .unwrap_or_else(|_| entrypoint.split_whitespace().map(str::to_owned).collect())

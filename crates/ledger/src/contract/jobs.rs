@@ -47,8 +47,8 @@ impl Ledger {
             .map(|(key, it)| (key.contributor, key.researcher, *it))
     }
 
-    /// Fails unless `sender` may act for the jobs contract and a registry is connected (precondition J of ledger spec
-    /// §3.2).
+    /// Fails unless `sender` may act for the jobs contract and a registry is connected
+    /// (precondition J of ledger spec §3.2).
     pub(crate) fn expect_jobs_authority(&self, sender: Name) -> Result<()> {
         self.expect_authority(sender, self.jobs_contract)?;
         self.expect_connected()
@@ -180,8 +180,8 @@ impl Ledger {
         )
     }
 
-    /// Adds a row, and credits its worker with `duration`. `row.time` is the row's key. It equals `duration`, unless
-    /// metering found that key taken.
+    /// Adds a row, and credits its worker with `duration`. `row.time` is the row's key. It equals
+    /// `duration`, unless metering found that key taken.
     pub(crate) fn add_job(&mut self, row: JobRow, of: Metered, duration: u64) -> Result<()> {
         let JobRow {
             worker,
@@ -295,8 +295,8 @@ impl Ledger {
         );
     }
 
-    /// Pays a contributor the amount due, up to the fund's balance. Returns the amount, and whether it went to another
-    /// account.
+    /// Pays a contributor the amount due, up to the fund's balance. Returns the amount, and whether
+    /// it went to another account.
     pub(crate) fn payout(&mut self, sender: Name, body: &[u8]) -> Result<(Asset, bool)> {
         let (owner, funder, researcher, contributor, role) = unpack(body, |from| {
             (

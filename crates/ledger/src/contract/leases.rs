@@ -1,7 +1,8 @@
-//! The money of leases: it is locked when one begins, paid for the time that it is held, and returned when it ends.
+//! The money of leases: it is locked when one begins, paid for the time that it is held, and
+//! returned when it ends.
 //!
-//! Pay depends only on the masters' clock and on the heartbeats of the node. Neither side can change it by what its
-//! programs do.
+//! Pay depends only on the masters' clock and on the heartbeats of the node. Neither side can
+//! change it by what its programs do.
 
 use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
@@ -25,7 +26,8 @@ pub(super) struct NewLease {
 }
 
 impl Ledger {
-    /// Locks the buyer's money for a lease on the node of `offer`. The caller has checked the balance.
+    /// Locks the buyer's money for a lease on the node of `offer`. The caller has checked the
+    /// balance.
     pub(super) fn open_lease(&mut self, offer: &Offer, terms: NewLease) -> LeaseId {
         let NewLease {
             buyer,
@@ -65,8 +67,8 @@ impl Ledger {
         );
     }
 
-    /// The nodes of which the next block needs to know whether they are up: those that have a lease or are down,
-    /// and the other offered ones twice per heartbeat window.
+    /// The nodes of which the next block needs to know whether they are up: those that have a lease
+    /// or are down, and the other offered ones twice per heartbeat window.
     pub fn watched_nodes(&self) -> Vec<NodeUuid> {
         let is_due = self
             .height()
@@ -85,7 +87,8 @@ impl Ledger {
         nodes
     }
 
-    /// Records that these nodes are up in this block. No signature is needed: a seller consents by making an offer.
+    /// Records that these nodes are up in this block. No signature is needed: a seller consents by
+    /// making an offer.
     pub fn on_nodes_up(&mut self, nodes: &[NodeUuid], epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
         for node in nodes {
@@ -111,8 +114,8 @@ impl Ledger {
         self.finish(LedgerInput::NodesUp(nodes.to_vec()))
     }
 
-    /// Pays the seller for the time that the lease has been held. A fraction of the smallest unit waits for the next
-    /// time.
+    /// Pays the seller for the time that the lease has been held. A fraction of the smallest unit
+    /// waits for the next time.
     pub(crate) fn settle_lease(&mut self, id: LeaseId) {
         let lease = self.leases.existing(id);
         let pay = (lease.price.earned(lease.held_us).units() as u64 - lease.paid).min(lease.escrow);

@@ -1,6 +1,8 @@
-//! Keeps the keys of an account in step with its logins to the cluster. Only the masters give these inputs.
+//! Keeps the keys of an account in step with its logins to the cluster. Only the masters give these
+//! inputs.
 //!
-//! Each is a record of the journal, so an audit knows which keys were valid when a command was signed.
+//! Each is a record of the journal, so an audit knows which keys were valid when a command was
+//! signed.
 
 use crate::crypto::is_usable;
 use crate::event::emit;
@@ -12,7 +14,8 @@ use crate::text::hex;
 use crate::{Account, AccountKey, Login, Name, PublicKey, Result, SignedCommand};
 
 impl Ledger {
-    /// The account and key of a self-registration that this key has signed. It proves that the sender has the key.
+    /// The account and key of a self-registration that this key has signed. It proves that the
+    /// sender has the key.
     pub fn offered_key(&self, command: &[u8]) -> Option<(Name, PublicKey)> {
         let command = SignedCommand::decode(command)
             .ok()
@@ -36,7 +39,8 @@ impl Ledger {
         })
     }
 
-    /// Makes a key the only one of a login. The reply has the tid of the account, as that of a registration does.
+    /// Makes a key the only one of a login. The reply has the tid of the account, as that of a
+    /// registration does.
     pub fn add_key(
         &mut self,
         name: Name,
@@ -137,8 +141,8 @@ impl Ledger {
         }
     }
 
-    /// Revokes all keys of an account, and ends its protocols, offers and leases. `heir` gets its money, also what is paid
-    /// or refunded to it later.
+    /// Revokes all keys of an account, and ends its protocols, offers and leases. `heir` gets its
+    /// money, also what is paid or refunded to it later.
     pub fn close_account(&mut self, name: Name, heir: Option<Name>, epoch_us: u64) -> Applied {
         if self.account(name).is_none() || self.is_contract(name) {
             return self.unchanged(Ok(()));

@@ -215,7 +215,8 @@ impl Ledger {
         })
     }
 
-    /// The cheapest fitting offer of each seller, the cheapest first. Ties are broken by reputation.
+    /// The cheapest fitting offer of each seller, the cheapest first. Ties are broken by
+    /// reputation.
     fn cheapest_offers(&self, purchase: &Purchase) -> Vec<&Offer> {
         let offers = self.market.offers.values();
         let mut fitting: Vec<&Offer> = offers
@@ -320,7 +321,8 @@ impl Ledger {
         self.market.open.insert(number, address);
     }
 
-    /// Adds blocks to an agreement, at the prices of its purchase. Returns their cost, and the new end.
+    /// Adds blocks to an agreement, at the prices of its purchase. Returns their cost, and the new
+    /// end.
     pub(crate) fn extend_agreement(&mut self, sender: Name, body: &[u8]) -> Result<(u64, u64)> {
         let (address, length) = unpack(body, |from| (from.array(), from.u64()))?;
         let agreement = require!(

@@ -1,7 +1,8 @@
-//! Pay for metered time: collects what the masters report, records it in the jobs contract, and pays it out.
+//! Pay for metered time: collects what the masters report, records it in the jobs contract, and
+//! pays it out.
 //!
-//! Times are recorded when a job ends and every `meter_flush_ticks`, so that a job of a million chunks is one row, not a
-//! million.
+//! Times are recorded when a job ends and every `meter_flush_ticks`, so that a job of a million
+//! chunks is one row, not a million.
 
 use crate::Name;
 use crate::Result;
@@ -14,8 +15,8 @@ use crate::table::jobs::{
 use crate::table::shards::JobRow;
 
 impl Ledger {
-    /// The part of reported time that is paid. A node of another account gets at most its admitted CPUs multiplied by
-    /// the time on the masters' clock, and nothing if it was never admitted.
+    /// The part of reported time that is paid. A node of another account gets at most its admitted
+    /// CPUs multiplied by the time on the masters' clock, and nothing if it was never admitted.
     pub fn paid_time(&self, work: &MeteredWork, epoch_us: u64) -> u64 {
         let Some(protocol) = self.protocol(work.owner, work.researcher) else {
             return 0;
@@ -141,8 +142,8 @@ impl Ledger {
         }
     }
 
-    /// Records a worker's metered time as a row. A row's time is also its key. If that key is taken, the row gets the
-    /// next free one; the worker is still credited with `time`.
+    /// Records a worker's metered time as a row. A row's time is also its key. If that key is
+    /// taken, the row gets the next free one; the worker is still credited with `time`.
     fn record_job(&mut self, of: Metered, time: u64) -> Result<()> {
         let worker = of.contributor;
         let researcher = of.protocol.researcher;

@@ -1,7 +1,7 @@
 //! Offers: the owner of a node says whom it serves, and at which price.
 //!
-//! An offer is the only way in which a node comes to run the work of another account. Projects admit it
-//! (`admission.rs`), and agreements and reservations lease it (`leases.rs`).
+//! An offer is the only way in which a node comes to run the work of another account. Projects
+//! admit it (`admission.rs`), and agreements and reservations lease it (`leases.rs`).
 
 use crate::arguments::{ArgumentReader, unpack};
 use crate::asset::AMOUNT_MAX;
@@ -108,14 +108,15 @@ impl Ledger {
             .map_or(1000, |share| share as u64)
     }
 
-    /// If a command offers a node: its sender, and the node's name or uuid. Empty = the sender's only worker. The
-    /// masters look the node up, and call `apply_on`.
+    /// If a command offers a node: its sender, and the node's name or uuid. Empty = the sender's
+    /// only worker. The masters look the node up, and call `apply_on`.
     pub fn offered_node(command: &[u8]) -> Option<(Name, String)> {
         let command = SignedCommand::decode(command).ok()?;
         Some((command.account, OfferTerms::of(&command)?.ok()?.node))
     }
 
-    /// Makes or replaces an offer, and returns its index. Leases keep the price at which they were bought.
+    /// Makes or replaces an offer, and returns its index. Leases keep the price at which they were
+    /// bought.
     pub(crate) fn make_offer(
         &mut self,
         command: &SignedCommand<'_>,
@@ -233,7 +234,8 @@ impl Ledger {
         }
     }
 
-    /// Adds the length of the last block to the times of the offers. Blocks differ in length, so they are not counted.
+    /// Adds the length of the last block to the times of the offers. Blocks differ in length, so
+    /// they are not counted.
     pub(crate) fn count_uptime(&mut self, length_us: u64) {
         let oldest = self
             .height()

@@ -17,14 +17,15 @@ impl Ledger {
             .get(&ProtocolKey { owner, researcher })
     }
 
-    /// The protocol that pays for a researcher's job, and its owner. `owner` = `None` selects the researcher's own, or
-    /// else the only one.
+    /// The protocol that pays for a researcher's job, and its owner. `owner` = `None` selects the
+    /// researcher's own, or else the only one.
     pub fn protocol_for(&self, owner: Option<Name>, researcher: Name) -> Result<(Name, &Protocol)> {
         self.expect_connected()?;
         let owner = match owner {
             Some(owner) => owner,
             None => {
-                // Anybody can add a protocol for a researcher, and its owner chooses the nodes that get the inputs.
+                // Anybody can add a protocol for a researcher, and its owner chooses the nodes that
+                // get the inputs.
                 let main = self.registry.main_of(researcher)?.owner;
                 let is_clear = main == researcher || self.registry.owners[&researcher].len() == 1;
                 ensure!(
@@ -65,7 +66,8 @@ impl Ledger {
         .filter(|_| is_deletion)
     }
 
-    /// CPU time in microseconds that a protocol's fund covers after its debts. 0 if there is no such protocol.
+    /// CPU time in microseconds that a protocol's fund covers after its debts. 0 if there is no
+    /// such protocol.
     pub fn covered_time(&self, owner: Name, researcher: Name) -> u64 {
         let Some(protocol) = self.protocol(owner, researcher) else {
             return 0;
@@ -255,7 +257,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Pays the contributors of a protocol as far as its fund goes, returns the rest, and deletes it.
+    /// Pays the contributors of a protocol as far as its fund goes, returns the rest, and deletes
+    /// it.
     pub(super) fn end_protocol(&mut self, key: ProtocolKey) {
         let ProtocolKey { owner, researcher } = key;
         self.flush_metered(|of| of.protocol == key);
@@ -303,8 +306,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Pays a contributor the amount due, up to the fund's balance. A fraction of the smallest unit remains due.
-    /// Returns the amount, which may be zero.
+    /// Pays a contributor the amount due, up to the fund's balance. A fraction of the smallest unit
+    /// remains due. Returns the amount, which may be zero.
     pub(crate) fn pay(
         &mut self,
         key: ProtocolKey,

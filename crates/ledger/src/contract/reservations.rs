@@ -1,6 +1,7 @@
 //! Reservations: workloads for specific nodes, signed by the customer, the signers and the farmers.
 //!
-//! An order holds neither capacity nor money until its last signature. Then both are checked, and its nodes are leased.
+//! An order holds neither capacity nor money until its last signature. Then both are checked, and
+//! its nodes are leased.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -252,8 +253,8 @@ impl Ledger {
         self.check_cost(&order, order.end - self.epoch()).map(drop)
     }
 
-    /// Checks that the sellers still accept the prices of a reservation, and that its customer can pay for so many
-    /// seconds. Returns their cost.
+    /// Checks that the sellers still accept the prices of a reservation, and that its customer can
+    /// pay for so many seconds. Returns their cost.
     fn check_cost(&self, reservation: &Reservation, seconds: u64) -> Result<u64> {
         let customer = self.customer_of(reservation);
         for (id, needs) in reservation.needs(|_, _| true) {
@@ -311,7 +312,8 @@ impl Ledger {
         self.reservations.existing(id).seed = self.chance();
     }
 
-    /// Moves the end of a reservation, at the prices of its order. Returns the cost, and the new end.
+    /// Moves the end of a reservation, at the prices of its order. Returns the cost, and the new
+    /// end.
     pub(crate) fn extend_reservation(&mut self, sender: Name, body: &[u8]) -> Result<(u64, u64)> {
         let (id, seconds) = unpack(body, |from| (from.u32(), from.u64()))?;
         self.reservations.expect_started()?;
@@ -370,8 +372,8 @@ impl Ledger {
         }
     }
 
-    /// Resources reserved on the selected nodes. A workload counts from the last signature until its node reports it
-    /// deleted (K-8).
+    /// Resources reserved on the selected nodes. A workload counts from the last signature until
+    /// its node reports it deleted (K-8).
     pub(crate) fn reserved(
         &self,
         is_wanted: impl Fn(&str) -> bool,

@@ -1,4 +1,5 @@
-//! Deletes agreements and reservations that have been over for long, with their leases. The journal keeps their history.
+//! Deletes agreements and reservations that have been over for long, with their leases. The journal
+//! keeps their history.
 //!
 //! Days are counted, not computed, so a leap of the clock counts as one.
 
@@ -32,7 +33,8 @@ impl Ledger {
         // The newest one gives the next its id.
         let newest = self.reservations.by_id.keys().next_back().copied();
         self.reservations.by_id.retain(|id, reservation| {
-            // From its end on, the same order cannot be registered again, so its digest is not needed.
+            // From its end on, the same order cannot be registered again, so its digest is not
+            // needed.
             reservation.days_over += u32::from(reservation.end < epoch);
             let own = || reservation.nodes.values().filter_map(|node| node.lease);
             let is_kept = reservation.days_over <= DAYS_KEPT

@@ -25,8 +25,8 @@ impl Ledger {
         self.jobs.shards.content(shard)
     }
 
-    /// Shards with more than `rows_max` rows in memory. Returns none while no registry is connected, because shards
-    /// cannot be moved to files then.
+    /// Shards with more than `rows_max` rows in memory. Returns none while no registry is
+    /// connected, because shards cannot be moved to files then.
     pub fn long_shards(&self, rows_max: usize) -> impl Iterator<Item = u16> {
         let is_connected = self.jobs.is_connected;
         let long = self
@@ -67,8 +67,8 @@ impl Ledger {
         self.push_shard(sender, &stored_shard(body)?)
     }
 
-    /// Drops the rows that the masters have stored in a file. The masters act for the jobs contract without a
-    /// signature.
+    /// Drops the rows that the masters have stored in a file. The masters act for the jobs contract
+    /// without a signature.
     pub fn push_stored(&mut self, stored: &StoredShard, epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
         match self.push_shard(self.jobs_contract, stored) {

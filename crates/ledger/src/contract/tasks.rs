@@ -1,6 +1,8 @@
-//! Tasks and their runs: registration, import status, refresh, removal, requests to run (ledger spec §6).
+//! Tasks and their runs: registration, import status, refresh, removal, requests to run (ledger
+//! spec §6).
 //!
-//! A gateway signs the commands of its callers, and names the caller in the argument `on_behalf_of`.
+//! A gateway signs the commands of its callers, and names the caller in the argument
+//! `on_behalf_of`.
 
 use wire::AccountId;
 
@@ -86,7 +88,8 @@ impl Ledger {
         self.tasks.tasks.values().filter_map(|task| task.digest)
     }
 
-    /// BLAKE3 hash and size of the image with this name, if a task has imported it without a password.
+    /// BLAKE3 hash and size of the image with this name, if a task has imported it without a
+    /// password.
     pub fn stored_image(&self, repository: &str) -> Option<(Digest, u64)> {
         let whole = whole_repository(repository).ok()?;
         let is_it = |task: &&Task| {
@@ -100,7 +103,8 @@ impl Ledger {
             .and_then(|task| Some((task.digest?, task.size)))
     }
 
-    /// The images that a signed command names, if it creates or refreshes a task, or registers a reservation.
+    /// The images that a signed command names, if it creates or refreshes a task, or registers a
+    /// reservation.
     pub fn images_in(command: &[u8]) -> Vec<String> {
         let Ok(command) = SignedCommand::decode(command) else {
             return Vec::new();
@@ -120,7 +124,8 @@ impl Ledger {
         repository.into_iter().collect()
     }
 
-    /// The account that a command acts for. Only gateways and operators may name an account other than their own.
+    /// The account that a command acts for. Only gateways and operators may name an account other
+    /// than their own.
     fn acting_for(&self, sender: Name, other: Option<Name>) -> Result<Name> {
         let Some(other) = other.filter(|other| *other != sender) else {
             return Ok(sender);
@@ -221,7 +226,8 @@ impl Ledger {
         Ok(id)
     }
 
-    /// Enforces the task limits. Evicts the oldest task whose import failed, or fails if there is none.
+    /// Enforces the task limits. Evicts the oldest task whose import failed, or fails if there is
+    /// none.
     fn make_room_for_task(&mut self, sender: Name) -> Result<()> {
         let tasks = &self.tasks.tasks;
         let is_shared = self.accounts.has_roles(sender, OPERATOR | GATEWAY);
@@ -262,7 +268,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Imports the image of a task again, or another image under the same name. Runs that have begun keep the old one.
+    /// Imports the image of a task again, or another image under the same name. Runs that have
+    /// begun keep the old one.
     pub(crate) fn refresh_task(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (id, repository, other) = refresh(body)?;
         self.expect_owner(id, sender, other)?;
@@ -510,7 +517,8 @@ impl Ledger {
     }
 }
 
-/// The arguments of `task_create`: repository, name, idempotency key, and the account that it acts for.
+/// The arguments of `task_create`: repository, name, idempotency key, and the account that it acts
+/// for.
 fn creation(body: &[u8]) -> Result<(String, String, String, Option<Name>)> {
     unpack(body, |from| {
         let repository = from.any_text().to_owned();

@@ -97,7 +97,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Returns the market's token if an operator is issuing it for the first time. Other tokens must be created first.
+    /// Returns the market's token if an operator is issuing it for the first time. Other tokens
+    /// must be created first.
     fn first_issue(&self, contract: Name, sender: Name, quantity: Asset) -> Option<Token> {
         let is_market =
             self.market.rules.token.is(contract, quantity.symbol) && quantity.amount > 0;

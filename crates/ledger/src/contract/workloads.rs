@@ -14,7 +14,8 @@ use crate::table::reservations::{
 use crate::{Name, Result};
 
 impl Ledger {
-    /// A node of the workload that the sender owns. One that has no result in `state` yet comes first.
+    /// A node of the workload that the sender owns. One that has no result in `state` yet comes
+    /// first.
     fn node_of(
         sender: Name,
         reservation: &Reservation,

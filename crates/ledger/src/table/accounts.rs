@@ -19,7 +19,8 @@ pub(crate) const ROLES: u16 = 31;
 pub struct Account {
     /// The account's number, counted from 1 in the order of creation.
     pub tid: u32,
-    /// The keys that can sign for it, the oldest first. A contract for which only operators act has none.
+    /// The keys that can sign for it, the oldest first. A contract for which only operators act has
+    /// none.
     pub keys: Vec<AccountKey>,
     /// True if it has ever had a key.
     pub has_had_key: bool,
@@ -39,7 +40,8 @@ pub type Login = [u8; 32];
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct AccountKey {
     pub pubkey: PublicKey,
-    /// The login that has authorized it, and with which it ends. `None` for one from the genesis or a registration.
+    /// The login that has authorized it, and with which it ends. `None` for one from the genesis or
+    /// a registration.
     pub login: Option<Login>,
     pub last_nonce: u64,
 }

@@ -1,4 +1,5 @@
-//! Table of earnings: the latest payments to and from each account, and the sums that each customer has paid it.
+//! Table of earnings: the latest payments to and from each account, and the sums that each customer
+//! has paid it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -28,7 +29,8 @@ pub(crate) enum Work {
         time: u64,
         rate: Rate,
     },
-    /// The time for which a lease was held in microseconds, its price for an hour, and the smallest units paid.
+    /// The time for which a lease was held in microseconds, its price for an hour, and the smallest
+    /// units paid.
     Lease {
         usage: LeaseUse,
         time: u64,
@@ -153,7 +155,8 @@ impl Work {
 }
 
 impl Earnings {
-    /// Adds a payment to the histories of both sides. Those for the same job or lease are one entry.
+    /// Adds a payment to the histories of both sides. Those for the same job or lease are one
+    /// entry.
     pub(crate) fn add(&mut self, earning: Earning) {
         let Earning {
             customer,

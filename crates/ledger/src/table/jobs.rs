@@ -1,4 +1,5 @@
-//! Time contributed to each researcher, by account (ledger spec §3.1). All times are durations in microseconds.
+//! Time contributed to each researcher, by account (ledger spec §3.1). All times are durations in
+//! microseconds.
 
 use std::collections::BTreeMap;
 

@@ -210,7 +210,8 @@ impl Market {
         }
     }
 
-    /// Finds the offer of a seller by the name or the `node_id` of its node. Empty = the seller's only offer.
+    /// Finds the offer of a seller by the name or the `node_id` of its node. Empty = the seller's
+    /// only offer.
     pub(crate) fn offer_of(&self, seller: Name, node: &str) -> Result<&Offer> {
         let is_named = |offer: &&Offer| {
             node.is_empty() || offer.machine.name == node || offer.machine.node_id == node

@@ -1,7 +1,8 @@
-//! The tables of the ledger, one file per contract: plain data with its invariants, no permissions, no events.
+//! The tables of the ledger, one file per contract: plain data with its invariants, no permissions,
+//! no events.
 //!
-//! Everything here is stored with borsh in snapshots and in the journal, so the order of fields and variants must not
-//! change.
+//! Everything here is stored with borsh in snapshots and in the journal, so the order of fields and
+//! variants must not change.
 
 pub(crate) mod accounts;
 pub(crate) mod agreement;

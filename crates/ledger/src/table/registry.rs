@@ -10,7 +10,8 @@ use crate::reply::require;
 use crate::word::worded;
 use crate::{Asset, Name, NodeUuid, Rate, Result};
 
-/// The time for which the runs of a dismissed node still count while they are being stopped, in microseconds.
+/// The time for which the runs of a dismissed node still count while they are being stopped, in
+/// microseconds.
 const STOPPING_US: u64 = 60_000_000;
 
 /// A protocol of an owner for a researcher.
@@ -59,7 +60,8 @@ pub(crate) struct Dismissal {
 }
 
 impl AdmittedWorker {
-    /// The CPU time that can still be counted for work between `since` and `now`. All are microseconds.
+    /// The CPU time that can still be counted for work between `since` and `now`. All are
+    /// microseconds.
     pub(crate) fn allowance(&self, since: u64, now: u64) -> u64 {
         let until = self.end.map_or(now, |end| now.min(end.at_us + STOPPING_US));
         until
@@ -137,7 +139,8 @@ impl Registry {
         ))
     }
 
-    /// The debt of a researcher's protocols to a contributor, in the token of the first protocol that has a debt.
+    /// The debt of a researcher's protocols to a contributor, in the token of the first protocol
+    /// that has a debt.
     pub(crate) fn due_to(
         &self,
         role: ContributorRole,
@@ -175,7 +178,8 @@ impl Registry {
         })
     }
 
-    /// The protocol that pays if none is named: the researcher's own, or else that of the first owner.
+    /// The protocol that pays if none is named: the researcher's own, or else that of the first
+    /// owner.
     pub(crate) fn main_of(&self, researcher: Name) -> Result<ProtocolKey> {
         let owners = self.owners.get(&researcher);
         let owners = require!(owners, "protocol_unknown", "'{researcher}' has no protocol");

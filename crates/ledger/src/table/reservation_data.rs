@@ -1,4 +1,5 @@
-//! The signed JSON of a reservation: its fields, and the workloads that nodes have to provide (ledger spec §5.1).
+//! The signed JSON of a reservation: its fields, and the workloads that nodes have to provide
+//! (ledger spec §5.1).
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -277,8 +278,8 @@ impl ReservationData {
     }
 }
 
-/// The values of an order that must be names of secrets, each with the name of its field. The order may have any shape, because
-/// a password in a malformed one must not become public either.
+/// The values of an order that must be names of secrets, each with the name of its field. The order
+/// may have any shape, because a password in a malformed one must not become public either.
 pub(crate) fn secret_fields(order: &Value) -> Vec<(String, String)> {
     let mut fields = Vec::new();
     let mut open = vec![("", order, false)];

@@ -101,7 +101,8 @@ pub struct Reservation {
 pub(crate) struct ReservedNode {
     pub(crate) uuid: NodeUuid,
     pub(crate) seller: Name,
-    /// The price of an hour of its workloads when the order was registered. The customer never pays more.
+    /// The price of an hour of its workloads when the order was registered. The customer never pays
+    /// more.
     pub(crate) price: Rate,
     /// `None` until the last signature.
     pub(crate) lease: Option<LeaseId>,
@@ -168,7 +169,8 @@ impl Reservation {
             NextAction::Deploy => {
                 let is_signed = self.is_withdrawn
                     || delete.quorum_min > 0 && has_quorum(delete, Purpose::Delete);
-                // Ticks check a deployed reservation twice: when provisioning should be complete, and at its end.
+                // Ticks check a deployed reservation twice: when provisioning should be complete,
+                // and at its end.
                 let is_over = epoch >= self.end
                     || cancels_unprovisioned
                         && epoch >= *expiration_provisioning

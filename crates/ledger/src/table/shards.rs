@@ -1,7 +1,9 @@
-//! The archive of completed work: rows in 1,024 shards, each with a hash that anybody can check (ledger spec §3.6).
+//! The archive of completed work: rows in 1,024 shards, each with a hash that anybody can check
+//! (ledger spec §3.6).
 //!
-//! The rows of a long shard are moved to a file on the storage nodes, a cold segment. Their keys stay here, so that no
-//! work is recorded twice. Rows are loaded back only from a file that matches the recorded hash.
+//! The rows of a long shard are moved to a file on the storage nodes, a cold segment. Their keys
+//! stay here, so that no work is recorded twice. Rows are loaded back only from a file that matches
+//! the recorded hash.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -135,7 +137,8 @@ impl Shards {
         Ok(())
     }
 
-    /// Encodes a shard's in-memory rows for hashing and storage: for each bucket, the row count and then the rows.
+    /// Encodes a shard's in-memory rows for hashing and storage: for each bucket, the row count and
+    /// then the rows.
     pub(crate) fn content(&self, shard: u16) -> Vec<u8> {
         let mut buckets = vec![Vec::new(); BUCKETS.into()];
         for HotRow { bucket, key } in self.hot.get(&shard).into_iter().flatten() {

@@ -1,6 +1,7 @@
 //! Tasks, which are registered container images, and their runs (ledger spec §6.1).
 //!
-//! A run is a job of the engine. The ledger keeps the request, and the result even after the engine has deleted the job.
+//! A run is a job of the engine. The ledger keeps the request, and the result even after the engine
+//! has deleted the job.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +59,8 @@ pub struct Task {
     /// The import needed a password, so only the owner and operators may run the image.
     pub is_private: bool,
     pub error: String,
-    /// During a refresh, the repository of the previous image. The task returns to it if the import fails.
+    /// During a refresh, the repository of the previous image. The task returns to it if the import
+    /// fails.
     pub(crate) previous: Option<String>,
     /// Number of imports requested so far, including retries and refreshes.
     pub imports: u64,

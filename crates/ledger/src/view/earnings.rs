@@ -1,4 +1,5 @@
-//! Views of earnings: the payments to and from an account, its statement, and the sums between each customer and account.
+//! Views of earnings: the payments to and from an account, its statement, and the sums between each
+//! customer and account.
 
 use std::collections::BTreeMap;
 
@@ -37,8 +38,8 @@ impl Ledger {
             .fill(earnings.map(|earning| (earning.seq.to_string(), earning_json(name, earning)))))
     }
 
-    /// An account's money: what it has, what is locked, what it has earned and spent, and the part of each that is not
-    /// paid out yet.
+    /// An account's money: what it has, what is locked, what it has earned and spent, and the part
+    /// of each that is not paid out yet.
     pub(super) fn statement_json(&self, name: Name) -> Result<Value> {
         self.accounts.expect(name)?;
 

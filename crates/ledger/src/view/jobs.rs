@@ -1,4 +1,5 @@
-//! Views of contributions, of the archive of completed work, and of research protocols (ledger spec §3.7).
+//! Views of contributions, of the archive of completed work, and of research protocols (ledger spec
+//! §3.7).
 
 use serde_json::{Value, json};
 

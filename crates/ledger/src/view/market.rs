@@ -13,7 +13,8 @@ use crate::{
     Address, Agreement, AgreementWorker, Asset, Digest, Mailbox, Name, Offer, Result, public_key_of,
 };
 
-/// The states accepted by the filter. EXPIRED never matches: an agreement is settled in the block in which it expires.
+/// The states accepted by the filter. EXPIRED never matches: an agreement is settled in the block
+/// in which it expires.
 const STATES: [&str; 4] = ["CREATED", "ACTIVE", "EXPIRED", "SETTLED"];
 
 impl Ledger {
@@ -93,7 +94,8 @@ impl Ledger {
         })
     }
 
-    /// What a purchase would cost now. Testers are drawn only then, so the quote has the dearest ones.
+    /// What a purchase would cost now. Testers are drawn only then, so the quote has the dearest
+    /// ones.
     pub(super) fn quote_json(&self, mut query: ViewParameters) -> Result<View> {
         let client = query
             .take("client", str::parse::<Name>)?

@@ -84,7 +84,8 @@ pub const R3: &str = "d396af15cfb80c37d660b442b714428d956988b93d921028428e61dd34
 pub const R4: &str = "3a5c83500b837af3e84e7a8ac2af3c4f697b2dadca4715b35dcec6fdb83095870596ccfb734786a836b369a3ebbbc6515f201ae4f8de0d8651a0179dbf2a7307";
 pub const R5: &str = "38c1eec5755079611c88d1c78b271d14a45f3a8c9c762bf400df41aa18356eff7ba1f8f3667e783f7b86553f25ef1f15efd40dc4b12ec1266274d50ca2f7fa09";
 
-/// The name of the account with this tid (account number) in a world made by `World::with_a_farmer`.
+/// The name of the account with this tid (account number) in a world made by
+/// `World::with_a_farmer`.
 pub fn account_of(tid: u8) -> String {
     let letter = |digit: u8| char::from(b'a' + digit);
     format!("t{}{}", letter(tid / 10), letter(tid % 10))
@@ -95,7 +96,8 @@ pub fn node_of(worker: &str) -> NodeUuid {
     std::array::from_fn(|at| worker.as_bytes().get(at).copied().unwrap_or(0))
 }
 
-/// A worker with 8 CPUs and 16 GiB of memory. The first one of account 43 is the node of the specification.
+/// A worker with 8 CPUs and 16 GiB of memory. The first one of account 43 is the node of the
+/// specification.
 pub fn machine(worker: &str) -> OwnedWorker {
     let uuid = node_of(worker);
     let node_id = if worker == account_of(43) {
@@ -266,8 +268,9 @@ impl World {
         world
     }
 
-    /// Creates a world with accounts up to tid 43. From tid 10 on, account n has the key K(n), as in the
-    /// specification's test vectors. Account 43 offers the node, whose key K(44) is one of its logins.
+    /// Creates a world with accounts up to tid 43. From tid 10 on, account n has the key K(n), as
+    /// in the specification's test vectors. Account 43 offers the node, whose key K(44) is one of
+    /// its logins.
     pub fn with_a_farmer(genesis: &Genesis) -> Self {
         let mut world = Self::of(genesis);
         for tid in 6..=43 {

@@ -18,7 +18,8 @@ const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// If a name has several addresses, each is tried this long.
 const ADDRESS_TIME: Duration = Duration::from_secs(4);
 
-/// A server refuses a key by silence in the middle of the handshake (see `zap`). It admits one in less than this time.
+/// A server refuses a key by silence in the middle of the handshake (see `zap`). It admits one in
+/// less than this time.
 const ADMISSION_TIME_MAX: Duration = Duration::from_millis(700);
 
 /// An outgoing connection.
@@ -95,8 +96,8 @@ impl NamedHost {
 }
 
 impl Endpoint {
-    /// Connects to a server with the key `server_key`. The server may send the messages that `role` allows. Messages
-    /// sent before the connection is established are queued for up to 10 seconds.
+    /// Connects to a server with the key `server_key`. The server may send the messages that `role`
+    /// allows. Messages sent before the connection is established are queued for up to 10 seconds.
     pub fn connect(
         &mut self,
         address: &str,
@@ -206,8 +207,8 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Replaces broken outgoing connections. libzmq would reconnect by itself, but with the same routing id, and the
-    /// server ignores such a connection while it considers the old one alive.
+    /// Replaces broken outgoing connections. libzmq would reconnect by itself, but with the same
+    /// routing id, and the server ignores such a connection while it considers the old one alive.
     pub(super) fn follow_connections(&mut self, now: Instant) {
         let mut replaced = Vec::new();
         for (peer, dealer) in &mut self.dealers {

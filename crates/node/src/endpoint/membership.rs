@@ -1,4 +1,5 @@
-//! The endpoint of a node as a part of its cluster: its masters, and the reasons to stop or to start afresh.
+//! The endpoint of a node as a part of its cluster: its masters, and the reasons to stop or to
+//! start afresh.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,8 @@ use crate::{contacts, settings};
 /// Time without a leader that is not worth a line in the log. An election takes less.
 const LEADERLESS_MIN: Duration = Duration::from_secs(3);
 
-/// A master that starts refuses keys until it has applied its log, which usually takes less than this.
+/// A master that starts refuses keys until it has applied its log, which usually takes less than
+/// this.
 const REFUSED_MIN: Duration = Duration::from_secs(10);
 
 /// What a node has on disk about its masters, and whether it has a leader.
@@ -22,7 +24,8 @@ pub(super) struct NodeStanding {
     dir: PathBuf,
     /// As in the data directory.
     pub(super) saved: Contacts,
-    /// When the loss of the leader is reported, or `CONTACTS` is read again. `None` = there is a leader.
+    /// When the loss of the leader is reported, or `CONTACTS` is read again. `None` = there is a
+    /// leader.
     check_at: Option<Instant>,
     is_loss_logged: bool,
     /// Since when a master refuses the key of this node, while there is no leader.
@@ -31,8 +34,9 @@ pub(super) struct NodeStanding {
 }
 
 impl Endpoint {
-    /// Connects to the masters in the settings, in order, and to those saved in the data directory. Also admits the
-    /// saved keys. A process without masters in its settings is not part of a cluster.
+    /// Connects to the masters in the settings, in order, and to those saved in the data directory.
+    /// Also admits the saved keys. A process without masters in its settings is not part of a
+    /// cluster.
     pub fn connect_masters(
         &mut self,
         masters: &[settings::Server],
@@ -73,12 +77,14 @@ impl Endpoint {
         Ok(connections)
     }
 
-    /// The highest generation of the cluster that this node has saved. Known after `connect_masters`.
+    /// The highest generation of the cluster that this node has saved. Known after
+    /// `connect_masters`.
     pub fn generation(&self) -> u64 {
         self.standing.saved.generation
     }
 
-    /// Admits the keys in `contacts`, and keeps all contacts in the data directory for the next start.
+    /// Admits the keys in `contacts`, and keeps all contacts in the data directory for the next
+    /// start.
     pub fn remember(&mut self, contacts: &Contacts) {
         self.admit_listed(&contacts.keys);
         let NodeStanding { dir, saved, .. } = &mut self.standing;

@@ -14,8 +14,8 @@ use crate::queue::SendQueue;
 use crate::socket::{self, ReceivedMessage};
 
 impl Endpoint {
-    /// Receives one message from a peer that connected to us. `None` = no message is waiting, `Some(false)` = it was
-    /// refused.
+    /// Receives one message from a peer that connected to us. `None` = no message is waiting,
+    /// `Some(false)` = it was refused.
     pub(super) fn receive_from_router(
         &mut self,
         router: usize,
@@ -33,7 +33,8 @@ impl Endpoint {
             count -= 1;
         }
 
-        // libzmq does not always attach the user id to the routing id frame, so read it from the message's first frame.
+        // libzmq does not always attach the user id to the routing id frame, so read it from the
+        // message's first frame.
         let user = match frames.first() {
             Some(Frame::Message(message)) => message.user(),
             Some(Frame::Bytes(_) | Frame::Shared(_)) | None => "",
@@ -73,7 +74,8 @@ impl Endpoint {
                     tracing::warn!(?peer, identity = ?inbound.identity, ?refusal, "message refused");
                 }
                 self.answer_refusal(peer, &refusal, first);
-                // Anyone can connect to a socket without keys. Such peers must not displace admitted ones.
+                // Anyone can connect to a socket without keys. Such peers must not displace
+                // admitted ones.
                 if is_unknown && protection == Protection::Token {
                     self.inbound.remove(peer);
                 }
@@ -104,7 +106,8 @@ impl Endpoint {
         received
     }
 
-    /// Receives one message from a server that we connected to. Returns the same as `receive_from_router`.
+    /// Receives one message from a server that we connected to. Returns the same as
+    /// `receive_from_router`.
     pub(super) fn receive_from_dealer(
         &mut self,
         peer: PeerId,
@@ -131,7 +134,8 @@ impl Endpoint {
                     && self.standing.saved.generation > 0
                     && admitted.kind != Kind::Error
                 {
-                    // `MasterLink::screen` cannot see that an old master has taken over the address of a new one.
+                    // `MasterLink::screen` cannot see that an old master has taken over the address
+                    // of a new one.
                     dealer.has_generation =
                         dealer.has_generation || MasterLink::generation_in(first).is_some();
                     if !dealer.has_generation {
@@ -158,8 +162,8 @@ impl Endpoint {
         }
     }
 
-    /// Returns the number of the peer with this routing id and user id, and adds the peer if it is new. The user id is
-    /// the peer's key as text.
+    /// Returns the number of the peer with this routing id and user id, and adds the peer if it is
+    /// new. The user id is the peer's key as text.
     fn inbound_peer(&mut self, router: usize, routing_id: &[u8], user: &str) -> PeerId {
         let version = self.allow_list.version();
         let known = self.inbound.find(router, routing_id);
@@ -240,8 +244,8 @@ impl Endpoint {
         )
     }
 
-    /// The key of the node that owns the token in this routing id. The token grants the same rights as the node's
-    /// certificate.
+    /// The key of the node that owns the token in this routing id. The token grants the same rights
+    /// as the node's certificate.
     fn key_by_token(&self, routing_id: &[u8]) -> Option<ClientKey> {
         let (node, token) = socket::token_of(routing_id)?;
         let is_valid = self
@@ -264,7 +268,8 @@ fn size(frames: &[Frame]) -> usize {
     frames.iter().map(|frame| frame.len()).sum()
 }
 
-/// The refusal of a message on a connection whose key or token is not admitted. `first` is its first frame.
+/// The refusal of a message on a connection whose key or token is not admitted. `first` is its
+/// first frame.
 fn refusal_without_grant(
     first: &[u8],
     protection: Protection,

@@ -8,7 +8,8 @@ use crate::frame::Frames;
 use crate::socket::SendStatus;
 
 impl Endpoint {
-    /// Sends a message. If libzmq does not accept it at once, it is queued and sent by a later `drain`, in order.
+    /// Sends a message. If libzmq does not accept it at once, it is queued and sent by a later
+    /// `drain`, in order.
     pub fn send(&mut self, to: PeerId, frames: impl Into<Frames>) -> Result<(), SendError> {
         let frames = frames.into();
         let kind = frames
@@ -26,7 +27,8 @@ impl Endpoint {
         Ok(())
     }
 
-    /// True if the peer connected with a key that is no longer admitted. It may get errors, but no work and no data.
+    /// True if the peer connected with a key that is no longer admitted. It may get errors, but no
+    /// work and no data.
     fn is_revoked(&mut self, peer: PeerId) -> bool {
         let Some(inbound) = self.inbound.get_mut(peer) else {
             return false;

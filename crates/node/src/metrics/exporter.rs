@@ -1,8 +1,9 @@
 //! Serves the metrics of a role by HTTP, on its own thread.
 //!
-//! The owner, which is the thread that runs the role's core, writes the metrics when they are requested, and never
-//! waits for a client. The HTTP thread serves one connection at a time, each with a time limit, so that clients cannot
-//! exhaust memory or threads. Metrics younger than a second are served again without asking the owner.
+//! The owner, which is the thread that runs the role's core, writes the metrics when they are
+//! requested, and never waits for a client. The HTTP thread serves one connection at a time, each
+//! with a time limit, so that clients cannot exhaust memory or threads. Metrics younger than a
+//! second are served again without asking the owner.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -19,7 +20,8 @@ use crate::disk;
 
 /// Metrics younger than this are served from the cache.
 const AGE_MAX: Duration = Duration::from_secs(1);
-/// Time that the owner has to write new metrics. After that the old ones are served, with their age.
+/// Time that the owner has to write new metrics. After that the old ones are served, with their
+/// age.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for receiving a request, and for sending the answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -59,7 +61,8 @@ struct OwnerMetrics {
 }
 
 impl Exporter {
-    /// Listens on `address`, if there is one. `bell` wakes the owner, which must call `publish` in each turn.
+    /// Listens on `address`, if there is one. `bell` wakes the owner, which must call `publish` in
+    /// each turn.
     pub fn start(
         address: Option<SocketAddr>,
         about: About,
@@ -272,7 +275,8 @@ struct ProcessUsage {
 impl ProcessUsage {
     fn read() -> Self {
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-        // The name of the program may contain anything; the numbers follow its last parenthesis. See proc(5).
+        // The name of the program may contain anything; the numbers follow its last parenthesis.
+        // See proc(5).
         let fields: Vec<&str> = stat
             .rsplit(')')
             .next()

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::text::Buckets;
 
-/// Upper bounds of the buckets in microseconds, chosen to cover fsync times from a fast disk to a hanging one.
+/// Upper bounds of the buckets in microseconds, chosen to cover fsync times from a fast disk to a
+/// hanging one.
 const BOUNDS_US: [u64; 10] = [
     100, 300, 1_000, 3_000, 10_000, 30_000, 100_000, 300_000, 1_000_000, 3_000_000,
 ];

@@ -27,8 +27,8 @@ impl Buckets {
 /// `Content-Type` of the text.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Builds the text, metric by metric. Each name gets the prefix `ziggurat_`. The suffix `_seconds` or `_bytes` declares
-/// a unit.
+/// Builds the text, metric by metric. Each name gets the prefix `ziggurat_`. The suffix `_seconds`
+/// or `_bytes` declares a unit.
 #[derive(Debug, Default)]
 pub struct Metrics {
     pub(super) text: String,
@@ -50,7 +50,8 @@ impl Metrics {
         self.family(&format!("ziggurat_{name}"), "gauge", "", help, samples);
     }
 
-    /// Adds a value that only rises while the process runs. `_total` is appended to the names of its samples.
+    /// Adds a value that only rises while the process runs. `_total` is appended to the names of
+    /// its samples.
     pub fn counter(&mut self, name: &str, help: &str, value: impl Display) {
         self.counters(name, help, [(String::new(), value)]);
     }
@@ -127,7 +128,8 @@ impl Metrics {
         );
     }
 
-    /// Writes a metric under its full name. Errors are ignored, because writing to a string cannot fail.
+    /// Writes a metric under its full name. Errors are ignored, because writing to a string cannot
+    /// fail.
     pub(super) fn family<V: Display>(
         &mut self,
         name: &str,

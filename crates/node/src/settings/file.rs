@@ -1,4 +1,5 @@
-//! The settings files that `zg` and `--join` write. Each role reads its own part: see its `config.rs`.
+//! The settings files that `zg` and `--join` write. Each role reads its own part: see its
+//! `config.rs`.
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -41,7 +42,8 @@ pub struct ProcessSettings {
     pub bulk_bind: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub receipt_key: String,
-    /// Workers: the CPUs that programs may use, the number of CPUs offered, and the memory offered in bytes.
+    /// Workers: the CPUs that programs may use, the number of CPUs offered, and the memory offered
+    /// in bytes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cpus: Vec<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -86,8 +88,8 @@ impl From<&Server> for MasterEntry {
 }
 
 impl ProcessSettings {
-    /// The settings of a process in its own directory. `binds` are the addresses of its control socket and of its
-    /// second one, if its role has one. An empty address is not bound.
+    /// The settings of a process in its own directory. `binds` are the addresses of its control
+    /// socket and of its second one, if its role has one. An empty address is not bound.
     pub fn new(
         own: &Certificate,
         (bind, second): (String, String),
@@ -160,7 +162,8 @@ pub fn default_port(role: Role) -> u16 {
     }
 }
 
-/// The default port of the role, or the first one in steps of ten that is free together with the next.
+/// The default port of the role, or the first one in steps of ten that is free together with the
+/// next.
 pub fn free_port(role: Role) -> u16 {
     let is_free = |port: u16| TcpListener::bind(("0.0.0.0", port)).is_ok();
     let mut candidates = (0..PORTS_TRIED).map(|step| default_port(role) + 10 * step);
@@ -169,7 +172,8 @@ pub fn free_port(role: Role) -> u16 {
         .unwrap_or(default_port(role))
 }
 
-/// Keeps other processes from choosing this port while this one runs: a port is chosen some time before it is bound.
+/// Keeps other processes from choosing this port while this one runs: a port is chosen some time
+/// before it is bound.
 fn claim(port: u16) -> bool {
     let name = SocketAddr::from_abstract_name(format!("ziggurat-port-{port}"));
     match name.and_then(|name| UnixListener::bind_addr(&name)) {
@@ -179,8 +183,8 @@ fn claim(port: u16) -> bool {
     true
 }
 
-/// The addresses to bind for a control socket at `port`, and a second one at the next, on all interfaces. `host` is an
-/// address of this machine or of a peer; it decides between IPv4 and IPv6.
+/// The addresses to bind for a control socket at `port`, and a second one at the next, on all
+/// interfaces. `host` is an address of this machine or of a peer; it decides between IPv4 and IPv6.
 pub fn binds_on_all_interfaces(port: u16, host: Option<&str>) -> (String, String) {
     let any = if host.is_some_and(|host| host.contains(':')) {
         "[::]"

@@ -12,8 +12,8 @@ pub(crate) const W2: NodeId = NodeId([2; 16]);
 const STEP: Duration = Duration::from_millis(5);
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A certificate directory, and a server that answers each message with a `watch_batch`. The answer echoes the
-/// message's request number and all frames after the first.
+/// A certificate directory, and a server that answers each message with a `watch_batch`. The answer
+/// echoes the message's request number and all frames after the first.
 pub(crate) struct Cluster {
     pub(crate) dir: tempfile::TempDir,
     pub(crate) certificate: Certificate,

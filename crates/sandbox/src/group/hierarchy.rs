@@ -33,7 +33,8 @@ pub(super) fn own_group(own: &str, mounts: &str, controller: &str) -> Option<Pat
     group_in_hierarchy(own, mounts, controller).filter(has_it)
 }
 
-/// Returns the directory of this process's group in the hierarchy of a controller, or else in the unified one.
+/// Returns the directory of this process's group in the hierarchy of a controller, or else in the
+/// unified one.
 fn group_in_hierarchy(own: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
     let mut unified = None;
     for line in own.lines() {

@@ -57,7 +57,8 @@ impl CpuTime {
     }
 }
 
-/// The memory controller of a slot's group. Its files stay open, so that a check takes only a microsecond.
+/// The memory controller of a slot's group. Its files stay open, so that a check takes only a
+/// microsecond.
 #[derive(Debug)]
 pub(crate) struct Memory {
     /// The limit files, in the order in which they must be written to lower the limit.
@@ -124,7 +125,8 @@ impl Memory {
     /// Sets the memory limit of the group in bytes.
     pub(crate) fn limit(&mut self, bytes: Option<u64>) -> io::Result<()> {
         if bytes.is_some() {
-            // Reset the peak. Some kernels cannot do that, and report the peak since the group was created.
+            // Reset the peak. Some kernels cannot do that, and report the peak since the group was
+            // created.
             self.peak.iter().for_each(|peak| drop(write(peak, "0")));
         }
         if self.limit.replace(bytes) == Some(bytes) {
@@ -132,8 +134,8 @@ impl Memory {
         }
 
         let text = bytes.map_or_else(|| self.unlimited.to_owned(), |bytes| bytes.to_string());
-        // The limit of memory plus swap cannot be below that of memory alone. Raising needs one order and lowering
-        // the other; the kernel rejects the wrong order without harm.
+        // The limit of memory plus swap cannot be below that of memory alone. Raising needs one
+        // order and lowering the other; the kernel rejects the wrong order without harm.
         let raised = self
             .limits
             .iter()
@@ -167,7 +169,8 @@ impl Memory {
     }
 }
 
-/// Makes the kernel prefer a program over the slot process when it must kill a process for lack of memory.
+/// Makes the kernel prefer a program over the slot process when it must kill a process for lack of
+/// memory.
 #[derive(Debug)]
 pub(crate) struct OomScore {
     file: fs::File,
@@ -185,9 +188,9 @@ impl OomScore {
         })
     }
 
-    /// Calls `start` so that the new process is the first one killed when memory runs out. Children inherit the OOM
-    /// score, so this process raises its own score and restores it afterwards. Lowering the score of the slot process
-    /// instead would require a privilege.
+    /// Calls `start` so that the new process is the first one killed when memory runs out. Children
+    /// inherit the OOM score, so this process raises its own score and restores it afterwards.
+    /// Lowering the score of the slot process instead would require a privilege.
     pub(crate) fn start_first_victim<T>(this: Option<&OomScore>, start: impl FnOnce() -> T) -> T {
         let Some(oom_score) = this else {
             return start();

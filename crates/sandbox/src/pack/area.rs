@@ -1,7 +1,8 @@
 //! A directory that outputs are taken from, and how the names and links in it are opened.
 //!
-//! Names are opened beneath the directory, without following any link. Links are left to the kernel: in a sandbox it
-//! resolves them as it did for the program, and elsewhere only as far as they stay in the run's directories.
+//! Names are opened beneath the directory, without following any link. Links are left to the
+//! kernel: in a sandbox it resolves them as it did for the program, and elsewhere only as far as
+//! they stay in the run's directories.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata, Permissions};
@@ -25,14 +26,16 @@ const BENEATH: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLI
 
 pub(super) struct Area {
     directory: OwnedFd,
-    /// True if the directory belongs to the run alone and the run has ended. The packer may then change what is in it.
+    /// True if the directory belongs to the run alone and the run has ended. The packer may then
+    /// change what is in it.
     pub(super) is_disposable: bool,
     links: LinkView,
 }
 
 /// How the links of an area are resolved.
 pub(super) enum LinkView {
-    /// From the root directory, in which the area has the path `area`. `folders` are other paths of `/zg/work`.
+    /// From the root directory, in which the area has the path `area`. `folders` are other paths of
+    /// `/zg/work`.
     Sandbox {
         area: PathBuf,
         folders: Vec<PathBuf>,
@@ -118,7 +121,8 @@ impl Area {
         self.path_of(&self.open_linked(b"", b".", OFlags::PATH).ok()?)
     }
 
-    /// The real path of a file. For a file in `/zg` that has other paths too, it is the one in there.
+    /// The real path of a file. For a file in `/zg` that has other paths too, it is the one in
+    /// there.
     fn path_of(&self, file: &File) -> Option<PathBuf> {
         let real = real_path(file)?;
         let LinkView::Sandbox { folders, .. } = &self.links else {
@@ -140,8 +144,8 @@ impl Area {
         Some(in_work.or_else(in_tmp).unwrap_or(real.clone()))
     }
 
-    /// Returns the real path and the metadata of a link's target. Unless `follows`, a target that is a link itself is
-    /// not followed.
+    /// Returns the real path and the metadata of a link's target. Unless `follows`, a target that
+    /// is a link itself is not followed.
     pub(super) fn resolve(
         &self,
         link: &[u8],
@@ -157,7 +161,8 @@ impl Area {
         Some((self.path_of(&file)?, file.metadata().ok()?))
     }
 
-    /// Opens the regular file that a link leads to, if it still has the path that `resolve` returned.
+    /// Opens the regular file that a link leads to, if it still has the path that `resolve`
+    /// returned.
     pub(super) fn open_target(&self, link: &[u8], target: &[u8], real: &Path) -> io::Result<File> {
         if self.is_disposable && real.starts_with(SLOT) {
             allow(&self.open_linked(link, target, OFlags::PATH)?, 0o400);
@@ -180,7 +185,8 @@ impl Area {
         }
     }
 
-    /// True if a link leads to something that disappears with the run. `real` is the path that `resolve` returned.
+    /// True if a link leads to something that disappears with the run. `real` is the path that
+    /// `resolve` returned.
     pub(super) fn is_fleeting(&self, target: &[u8], real: Option<&Path>) -> bool {
         let is_private = |path: &Path| {
             [SLOT, "/tmp", "/var/tmp", "/dev/shm"]
@@ -266,7 +272,8 @@ fn open(
     }
 }
 
-/// Opens a file with `open`, which gets the flags. A named pipe in its place is refused instead of awaited.
+/// Opens a file with `open`, which gets the flags. A named pipe in its place is refused instead of
+/// awaited.
 fn open_regular(open: impl FnOnce(OFlags) -> io::Result<File>) -> io::Result<File> {
     let file = open(OFlags::NONBLOCK | OFlags::NOCTTY)?;
     if file.metadata()?.is_file() {
@@ -276,7 +283,8 @@ fn open_regular(open: impl FnOnce(OFlags) -> io::Result<File>) -> io::Result<Fil
     }
 }
 
-/// Gives the owner of a file or directory these permissions. If that fails, so does the access that follows.
+/// Gives the owner of a file or directory these permissions. If that fails, so does the access that
+/// follows.
 pub(super) fn allow(file: &impl AsRawFd, bits: u32) {
     let path = descriptor_path(file);
     if let Ok(metadata) = fs::metadata(&path)

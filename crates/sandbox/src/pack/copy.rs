@@ -1,7 +1,8 @@
 //! Copies the outputs of a run into its pack, and hashes them on the way.
 //!
-//! Small files go first, so that one huge file does not cost the others their place or their time. Whatever cannot be
-//! copied is named in the manifest, and the chunk then does not count as finished.
+//! Small files go first, so that one huge file does not cost the others their place or their time.
+//! Whatever cannot be copied is named in the manifest, and the chunk then does not count as
+//! finished.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -24,14 +25,14 @@ use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, s
 use super::{PackFiles, PackOrder, PackScope, WorkingDirectory, check_time};
 use crate::path::SLOT;
 
-/// Holes are skipped only if they total at least `HOLES_SIZE_MIN` bytes. At most `HOLES_MAX` of them are skipped, and
-/// the others are stored as zeros.
+/// Holes are skipped only if they total at least `HOLES_SIZE_MIN` bytes. At most `HOLES_MAX` of
+/// them are skipped, and the others are stored as zeros.
 const HOLES_SIZE_MIN: u64 = MIB as u64;
 const HOLES_MAX: usize = 1000;
 /// Bytes per read.
 const STEP: u64 = MIB as u64;
-/// A disposable file is deleted before it is copied, and gives back its space in steps of this size. Outputs therefore
-/// do not need their size twice on the disk.
+/// A disposable file is deleted before it is copied, and gives back its space in steps of this
+/// size. Outputs therefore do not need their size twice on the disk.
 const RELEASE_SIZE: u64 = 8 * STEP;
 /// Smaller files are not worth the extra calls.
 const TAKEN_SIZE_MIN: u64 = 64 * 1024;
@@ -374,8 +375,8 @@ impl PackWriter<'_> {
         Ok(())
     }
 
-    /// Appends a file without its holes, and returns the hash of all its `length` bytes. `is_taken` means that the
-    /// file is deleted, and gives back its space.
+    /// Appends a file without its holes, and returns the hash of all its `length` bytes. `is_taken`
+    /// means that the file is deleted, and gives back its space.
     fn append(
         &mut self,
         file: &File,
@@ -461,8 +462,8 @@ impl PackWriter<'_> {
         Ok(hasher.finish())
     }
 
-    /// Names the files of the working directory that are lost because the output directory has others with their names.
-    /// A copy of such a file loses nothing.
+    /// Names the files of the working directory that are lost because the output directory has
+    /// others with their names. A copy of such a file loses nothing.
     fn compare_shadowed(&mut self, shadowed: Vec<FoundOutput<'_>>, manifest: &mut PackManifest) {
         for FoundOutput { entry, area, .. } in shadowed {
             let position = manifest
@@ -488,7 +489,8 @@ impl PackWriter<'_> {
             // A link has no content of its own.
             EntryKind::Symlink => true,
             EntryKind::Directory => false,
-            // The file in the output directory may be a link to this one, which was replaced by its content.
+            // The file in the output directory may be a link to this one, which was replaced by its
+            // content.
             EntryKind::File => {
                 let hash = area
                     .open_file(&entry.name)

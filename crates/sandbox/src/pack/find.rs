@@ -1,7 +1,9 @@
-//! Finds the outputs of a run: all files in the output directory, and the new or changed files in the working
-//! directory. With `--output`, only matching files are taken from the working directory.
+//! Finds the outputs of a run: all files in the output directory, and the new or changed files in
+//! the working directory. With `--output`, only matching files are taken from the working
+//! directory.
 //!
-//! In a pattern, `*` and `?` match within a name, `**` crosses directories, and `{a,b}` matches either.
+//! In a pattern, `*` and `?` match within a name, `**` crosses directories, and `{a,b}` matches
+//! either.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::{CString, OsStr};
@@ -83,7 +85,8 @@ impl<'a> Finder<'a, '_> {
         is_matched
     }
 
-    /// Adds these names and everything below them, level by level: if there are too many, the deepest are left out.
+    /// Adds these names and everything below them, level by level: if there are too many, the
+    /// deepest are left out.
     fn add_trees(&mut self, area: &'a Area, names: Vec<Vec<u8>>) {
         let mut directories = VecDeque::new();
         let mut names = names;
@@ -96,7 +99,8 @@ impl<'a> Finder<'a, '_> {
         }
     }
 
-    /// The sorted paths in a directory. A program may leave millions, so reading stops above the limit.
+    /// The sorted paths in a directory. A program may leave millions, so reading stops above the
+    /// limit.
     fn names_in(&mut self, area: &Area, directory: &[u8]) -> Vec<Vec<u8>> {
         let read =
             check_time().and_then(|()| area.names(directory)?.take(OUTPUTS_MAX + 1).collect());
@@ -236,9 +240,9 @@ impl<'a> Finder<'a, '_> {
         }
     }
 
-    /// Decides about each link. It stays a link if its target is kept too. Otherwise it is replaced by the file that it
-    /// leads to, if that file belongs to the run. In a required area, the chunk fails if a link leads to anything else
-    /// that disappears with the run.
+    /// Decides about each link. It stays a link if its target is kept too. Otherwise it is replaced
+    /// by the file that it leads to, if that file belongs to the run. In a required area, the chunk
+    /// fails if a link leads to anything else that disappears with the run.
     pub(super) fn settle_links(&mut self, areas: &[&Area], is_required: impl Fn(&Area) -> bool) {
         let is_link = |output: &&FoundOutput<'_>| output.entry.kind == EntryKind::Symlink;
         let links: Vec<Vec<u8>> = self
@@ -308,8 +312,9 @@ impl<'a> Finder<'a, '_> {
     }
 }
 
-/// Returns the sorted paths that match a pattern. If a directory matches, its contents are not listed. A pattern that
-/// leaves the area matches nothing, and so does one that leads through a link.
+/// Returns the sorted paths that match a pattern. If a directory matches, its contents are not
+/// listed. A pattern that leaves the area matches nothing, and so does one that leads through a
+/// link.
 fn matches(area: &Area, pattern: &[u8]) -> io::Result<Vec<Vec<u8>>> {
     let text = str::from_utf8(pattern).map_err(|_| io::Error::other("it is not UTF-8"))?;
     if text.starts_with('/') || text.split('/').any(|name| name == "..") {
@@ -326,8 +331,8 @@ fn matches(area: &Area, pattern: &[u8]) -> io::Result<Vec<Vec<u8>>> {
         names.len()
     };
 
-    // Start in the directory that the pattern names without wildcards: the working directory may be a large home
-    // directory.
+    // Start in the directory that the pattern names without wildcards: the working directory may be
+    // a large home directory.
     let start = literal_directory(&names);
     if area.is_disposable {
         // Listing a directory restores the permissions that the next one needs.
@@ -428,7 +433,8 @@ fn entry(name: &[u8], kind: EntryKind, metadata: &Metadata) -> OutputEntry {
     }
 }
 
-/// The relative target for a link at `from` that points to `to`. Both paths are relative to the same directory.
+/// The relative target for a link at `from` that points to `to`. Both paths are relative to the
+/// same directory.
 fn relative(from: &[u8], to: &[u8]) -> Vec<u8> {
     let from: Vec<&[u8]> = components(from).collect();
     let to: Vec<&[u8]> = components(to).collect();

@@ -1,7 +1,8 @@
-//! Recognizes the files of the working directory that are no results, although the program has left them there.
+//! Recognizes the files of the working directory that are no results, although the program has left
+//! them there.
 //!
-//! An overlay copies an input as soon as it is opened for writing, as sqlite does to read a database. And Python writes
-//! its caches wherever it imports a module.
+//! An overlay copies an input as soon as it is opened for writing, as sqlite does to read a
+//! database. And Python writes its caches wherever it imports a module.
 
 use std::ffi::CString;
 use std::fs::Metadata;
@@ -29,7 +30,8 @@ pub(super) struct Leftovers<'a> {
 }
 
 impl Leftovers<'_> {
-    /// True for a cache of Python, an unchanged object, or a file with the content, mode and time of its input.
+    /// True for a cache of Python, an unchanged object, or a file with the content, mode and time
+    /// of its input.
     pub(super) fn contains(&self, area: &Area, name: &[u8], kind: EntryKind) -> bool {
         if !self.is_work(area) {
             return false;

@@ -4,7 +4,8 @@
 //! contents of the files | manifest | u64 length of the manifest
 //! ```
 //!
-//! The packer runs as the job's user, so the worker checks a manifest like a message from a stranger.
+//! The packer runs as the job's user, so the worker checks a manifest like a message from a
+//! stranger.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -97,7 +98,8 @@ impl PackManifest {
         pack.write_all(&to.raw(&length.to_le_bytes()).bytes)
     }
 
-    /// Reads and checks the manifest of a pack whose files may have `size_max` stored bytes in total.
+    /// Reads and checks the manifest of a pack whose files may have `size_max` stored bytes in
+    /// total.
     pub fn read(pack: &File, size_max: u64) -> io::Result<Self> {
         let invalid = || io::Error::other("their list is incomplete");
         let mut length = [0; 8];

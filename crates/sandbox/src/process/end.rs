@@ -15,14 +15,15 @@ use crate::process_tree as tree;
 use crate::protocol::SlotReport;
 use crate::streams::Overflow;
 
-/// How long to wait for killed processes. Any that remain are stuck in the kernel, most likely on a dead mount: the run
-/// is reported as ended, and they are reaped whenever they end.
+/// How long to wait for killed processes. Any that remain are stuck in the kernel, most likely on a
+/// dead mount: the run is reported as ended, and they are reaped whenever they end.
 const KILL_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Interval of checking for remaining processes after a kill.
 const KILL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Time limit for `StartProgram::sweeper`. Shorter than the worker's timeout for a slot process to exit.
+/// Time limit for `StartProgram::sweeper`. Shorter than the worker's timeout for a slot process to
+/// exit.
 const SWEEP_TIME_MAX: Duration = Duration::from_secs(4);
 
 /// Why `StartProgram::sweeper` has not succeeded.
@@ -42,7 +43,8 @@ impl SlotProcess {
         let mut memory_peak_bytes = 0;
         if is_out_of_memory && let Some(memory) = &mut self.memory {
             memory_peak_bytes = memory.peak();
-            // Lift the limit: in-memory files may still fill the group, and the kernel would kill this process next.
+            // Lift the limit: in-memory files may still fill the group, and the kernel would kill
+            // this process next.
             if let Err(error) = memory.limit(None) {
                 eprintln!("zg-worker slot: cannot remove the memory limit: {error}");
             }
@@ -81,15 +83,16 @@ impl SlotProcess {
             memory_peak_bytes,
         });
 
-        // The worker collects the outputs meanwhile. If it has closed the link, the next read notices.
+        // The worker collects the outputs meanwhile. If it has closed the link, the next read
+        // notices.
         let _ = self.flush();
         if let Err(error) = self.sandbox.clean_memory() {
             eprintln!("zg-worker slot: cannot clean up the shared memory of a run: {error}");
         }
     }
 
-    /// Returns true if the kernel has killed a process of the run for lack of memory, or, without a control group, if
-    /// the run exceeds its limit.
+    /// Returns true if the kernel has killed a process of the run for lack of memory, or, without a
+    /// control group, if the run exceeds its limit.
     pub(super) fn has_run_out_of_memory(&mut self) -> bool {
         let Some(running) = &mut self.running else {
             return false;
@@ -191,7 +194,8 @@ impl SlotProcess {
             return;
         }
         if let Some(packer) = self.packer.take_if(|packer| packer.pid == pid) {
-            // It is not part of the run. If it exits with an error, its pack shows that, but a save is dropped.
+            // It is not part of the run. If it exits with an error, its pack shows that, but a save
+            // is dropped.
             let is_interrupted = libc::WIFSIGNALED(status) || packer.is_live && status != 0;
             return self.report(&SlotReport::Packed {
                 number: packer.number,

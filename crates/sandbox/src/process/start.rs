@@ -1,4 +1,5 @@
-//! Starts the program of a run, and the commands of its sessions, with their standard streams and limits.
+//! Starts the program of a run, and the commands of its sessions, with their standard streams and
+//! limits.
 
 use std::ffi::CStr;
 use std::io::{self, ErrorKind};
@@ -49,8 +50,8 @@ impl SlotProcess {
         if let Some(memory) = &mut self.memory
             && let Err(error) = memory.limit(start.memory)
         {
-            // Most likely the limit is too small to start anything, or is below the current usage, which includes
-            // in-memory files left by an earlier run.
+            // Most likely the limit is too small to start anything, or is below the current usage,
+            // which includes in-memory files left by an earlier run.
             let message = match start.memory {
                 Some(bytes) => format!("cannot limit memory to {bytes} bytes: {error}"),
                 None => format!("cannot remove the memory limit: {error}"),
@@ -141,8 +142,8 @@ impl SlotProcess {
         }
     }
 
-    /// Opens standard output or error: the job's own `file`, or else a pipe to `spool`. The caller has taken on the
-    /// run's user, so that the program can reopen a pipe as `/dev/stdout`.
+    /// Opens standard output or error: the job's own `file`, or else a pipe to `spool`. The caller
+    /// has taken on the run's user, so that the program can reopen a pipe as `/dev/stdout`.
     fn open_output(
         &mut self,
         start: &StartProgram,
@@ -169,8 +170,8 @@ impl SlotProcess {
         }
     }
 
-    /// Applies the next program's CPU affinity and CPU time limit to this process, from which the program inherits
-    /// them.
+    /// Applies the next program's CPU affinity and CPU time limit to this process, from which the
+    /// program inherits them.
     fn use_cpus(&mut self, start: &StartProgram) -> io::Result<()> {
         if let Some(cpu_time) = &mut self.cpu_time {
             // The affinity alone is not enough, because a program can change it.

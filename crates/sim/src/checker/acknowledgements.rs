@@ -1,7 +1,7 @@
 //! Checks every acknowledgement that a client received against the log.
 //!
-//! Each acknowledgement names a log index. If one request was acknowledged before another was sent, it must have the
-//! smaller index.
+//! Each acknowledgement names a log index. If one request was acknowledged before another was sent,
+//! it must have the smaller index.
 
 use std::collections::BTreeMap;
 

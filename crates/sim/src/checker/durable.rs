@@ -1,8 +1,8 @@
-//! Checks that masters acknowledge only durable entries. An entry is durable when it is on the disks of a
-//! majority of the masters.
+//! Checks that masters acknowledge only durable entries. An entry is durable when it is on the
+//! disks of a majority of the masters.
 //!
-//! A violation would cause visible harm only if all machines crashed at once. The checker therefore inspects the disks
-//! whenever an acknowledgement is sent.
+//! A violation would cause visible harm only if all machines crashed at once. The checker therefore
+//! inspects the disks whenever an acknowledgement is sent.
 
 use master::core::raft_id;
 use wire::{Message, RaftMessage, Role};

@@ -1,5 +1,6 @@
-//! Checks that all commands of an epoch come from one boot (process start) of one load balancer, and that workers
-//! ignore commands of earlier epochs. An epoch is one load balancer's period as primary.
+//! Checks that all commands of an epoch come from one boot (process start) of one load balancer,
+//! and that workers ignore commands of earlier epochs. An epoch is one load balancer's period as
+//! primary.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,9 @@
-//! Applies the entries on the masters' disks to a reference state, and compares the masters' states with it.
+//! Applies the entries on the masters' disks to a reference state, and compares the masters' states
+//! with it.
 //!
-//! Masters at the same log index must have equal states, applied entries must be on disk, and an ended chunk must never
-//! change its state. Each entry must be written and applied by the build that the last switch names.
+//! Masters at the same log index must have equal states, applied entries must be on disk, and an
+//! ended chunk must never change its state. Each entry must be written and applied by the build
+//! that the last switch names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +27,8 @@ use crate::role::Process;
 use crate::shell::MasterShell;
 use crate::trace;
 
-/// Number of entries between two comparisons of the states. They are also compared after each start of a master.
+/// Number of entries between two comparisons of the states. They are also compared after each start
+/// of a master.
 const ENTRIES_PER_COMPARISON: u64 = 256;
 /// A failure lists at most this many of the jobs that have not ended.
 const STUCK_LISTED_MAX: usize = 3;
@@ -46,13 +49,14 @@ struct LeaderTerm {
     since: Instant,
     /// Time of the last message from each boot of a worker.
     last_received: BTreeMap<(NodeId, BootNonce), Instant>,
-    /// Batches of results that arrived while their worker was still alive, as (worker, boot, batch number).
+    /// Batches of results that arrived while their worker was still alive, as (worker, boot, batch
+    /// number).
     timely: BTreeSet<(NodeId, BootNonce, u64)>,
-    /// `lost` messages that arrived during the worker's grace period. Maps the load balancer's boot and the request
-    /// number to the end of that period.
+    /// `lost` messages that arrived during the worker's grace period. Maps the load balancer's boot
+    /// and the request number to the end of that period.
     early_losses: BTreeMap<(BootNonce, u64), Instant>,
-    /// `lost` messages that were justified when they first arrived. They may be repeated before their entry reaches the
-    /// log.
+    /// `lost` messages that were justified when they first arrived. They may be repeated before
+    /// their entry reaches the log.
     accepted_losses: BTreeSet<(BootNonce, u64)>,
 }
 
@@ -175,7 +179,8 @@ impl History {
         }
     }
 
-    /// Checks the entries that a master has applied since the last call, and applies new ones to the reference state.
+    /// Checks the entries that a master has applied since the last call, and applies new ones to
+    /// the reference state.
     pub fn advance(
         &mut self,
         host: Host,
@@ -193,8 +198,8 @@ impl History {
         let index = shell.core.state().index;
         let term = shell.core.term();
         for next in self.checked_to.get(&host).copied().unwrap_or(0) + 1..=index {
-            // Skip entries that this master's snapshot covers: they have been checked already, and its log may still
-            // hold outdated entries at these indices.
+            // Skip entries that this master's snapshot covers: they have been checked already, and
+            // its log may still hold outdated entries at these indices.
             if next <= self.state.index && next <= shell.disk.snapshot_index {
                 continue;
             }
@@ -251,8 +256,9 @@ impl History {
         effects
     }
 
-    /// Checks that a term has only one leader, and that this leader starts with all entries that were applied in
-    /// earlier terms. Entries of its own term do not count, because other masters may store them first.
+    /// Checks that a term has only one leader, and that this leader starts with all entries that
+    /// were applied in earlier terms. Entries of its own term do not count, because other masters
+    /// may store them first.
     fn check_leader(&mut self, host: Host, index: u64, term: u64, now: Instant) {
         let leader_term = self.leader_terms.entry(term).or_insert_with(|| {
             let before = self.entries.iter().rposition(|(_, of_entry)| *of_entry < term);
@@ -422,7 +428,8 @@ impl History {
         effects: &mut Vec<Effect>,
     ) {
         let statement = (lost.boot, lost.request);
-        // The leader may have asked the other masters first, so the grace period may have ended meanwhile.
+        // The leader may have asked the other masters first, so the grace period may have ended
+        // meanwhile.
         let until = self
             .leader_terms
             .get(&term)
@@ -509,7 +516,8 @@ impl History {
         metering::check_end(&self.state, &self.records, journal);
     }
 
-    /// Lists files that have too few copies. No file needs more copies than there are storage nodes.
+    /// Lists files that have too few copies. No file needs more copies than there are storage
+    /// nodes.
     pub fn short_of_copies(&self, machines: &[Machine]) -> impl Iterator<Item = FileId> + '_ {
         let storages = machines
             .iter()
@@ -521,7 +529,8 @@ impl History {
             .map(|(file, _)| file)
     }
 
-    /// Lists files whose copies on disk differ from the copies in the log, and files that are still to be deleted.
+    /// Lists files whose copies on disk differ from the copies in the log, and files that are still
+    /// to be deleted.
     pub fn untidy(&self, machines: &[Machine]) -> Vec<(FileId, String)> {
         let mut untidy = Vec::new();
         for machine in machines {

@@ -1,7 +1,7 @@
 //! Checks the meter against the runs that really happened, and the ledger against the meter.
 //!
-//! A job's usage is never above the sum of its runs. It includes every run whose result was accepted. Random runs
-//! are shorter than a minute; `tests/usage.rs` has long ones.
+//! A job's usage is never above the sum of its runs. It includes every run whose result was
+//! accepted. Random runs are shorter than a minute; `tests/usage.rs` has long ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 

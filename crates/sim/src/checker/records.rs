@@ -1,4 +1,5 @@
-//! Checks that the record of an ended chunk never changes, whether a master or a segment on storage holds it.
+//! Checks that the record of an ended chunk never changes, whether a master or a segment on storage
+//! holds it.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +36,8 @@ impl RecordChecker {
             .map(|(_, record)| record)
     }
 
-    /// Checks that the records on the masters and in segments together equal those that `on_ended` saved.
+    /// Checks that the records on the masters and in segments together equal those that `on_ended`
+    /// saved.
     pub fn check(&self, state: &State, machines: &[Machine]) {
         for (id, known) in &self.by_job {
             let Some(job) = state.jobs.get(id) else {

@@ -1,9 +1,9 @@
 //! Checks that no chunk runs again unnecessarily.
 //!
-//! A second run is allowed in these cases: the worker was declared lost while alive; the result reached the leader
-//! only after the worker's boot had died; or a new primary assigned the chunk elsewhere, because its worker had been
-//! silent for the grace period. Starting any other chunk that has finished or that another living worker holds is a
-//! violation.
+//! A second run is allowed in these cases: the worker was declared lost while alive; the result
+//! reached the leader only after the worker's boot had died; or a new primary assigned the chunk
+//! elsewhere, because its worker had been silent for the grace period. Starting any other chunk
+//! that has finished or that another living worker holds is a violation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +21,8 @@ use crate::shell::{LoadBalancerShell, WorkerShell};
 #[derive(Debug, Default)]
 pub struct Reruns {
     may_rerun: BTreeSet<(JobId, u32)>,
-    /// Per worker, the chunks that were assigned elsewhere while it was silent. They may run twice if a delayed request
-    /// for them still reaches that worker.
+    /// Per worker, the chunks that were assigned elsewhere while it was silent. They may run twice
+    /// if a delayed request for them still reaches that worker.
     reassigned: BTreeMap<Host, BTreeSet<(JobId, u32)>>,
     views: BTreeMap<Host, LoadBalancerView>,
     /// The last epoch whose grace period has ended.
@@ -36,12 +36,13 @@ pub struct Reruns {
 /// The state of one load balancer.
 #[derive(Debug, Default)]
 struct LoadBalancerView {
-    /// The epoch in which it acts as primary, and since when. Two load balancers may act as primary at the same time.
+    /// The epoch in which it acts as primary, and since when. Two load balancers may act as primary
+    /// at the same time.
     epoch: Option<(u64, Instant)>,
     /// Log index that it has reached.
     index: u64,
-    /// The last inventory (list of held chunks) from each boot of a worker: its epoch, and the log index that the load
-    /// balancer must reach before it can use the inventory.
+    /// The last inventory (list of held chunks) from each boot of a worker: its epoch, and the log
+    /// index that the load balancer must reach before it can use the inventory.
     inventories: BTreeMap<(Host, u32), (u64, u64)>,
 }
 
@@ -54,8 +55,9 @@ impl LoadBalancerView {
 }
 
 impl Reruns {
-    /// Updates the view of a load balancer. When the grace period of a new primary ends, allows a second run of the
-    /// chunks on workers that have sent it no inventory, because the primary then assigns them elsewhere.
+    /// Updates the view of a load balancer. When the grace period of a new primary ends, allows a
+    /// second run of the chunks on workers that have sent it no inventory, because the primary then
+    /// assigns them elsewhere.
     pub fn on_load_balancer(
         &mut self,
         host: Host,
@@ -258,7 +260,8 @@ impl Reruns {
                 let Some(Process::Worker(shell)) = machine.process.as_ref() else {
                     continue;
                 };
-                // A failed earlier attempt does not count: the worker holds it only until the failure is confirmed.
+                // A failed earlier attempt does not count: the worker holds it only until the
+                // failure is confirmed.
                 if let Some((state, attempt)) = holds(shell, job, chunk)
                     && (state != holding::ENDED_BADLY || attempt >= current)
                 {

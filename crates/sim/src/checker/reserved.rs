@@ -1,7 +1,7 @@
 //! Checks that no chunk is sent into reserved room unless, by the limits known then, it ends first.
 //!
-//! The load balancer tells only which worker it keeps for which job, and the last credit that it has. The time at which
-//! that job has room is computed here.
+//! The load balancer tells only which worker it keeps for which job, and the last credit that it
+//! has. The time at which that job has room is computed here.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,8 @@ use crate::role::Process;
 
 #[derive(Debug, Default)]
 pub struct ReservedRoom {
-    /// By epoch and boot of a worker, and then by sequence number. `None` = the masters have forgotten its job.
+    /// By epoch and boot of a worker, and then by sequence number. `None` = the masters have
+    /// forgotten its job.
     sent: BTreeMap<(u64, Host, BootNonce), BTreeMap<u64, Option<SentChunks>>>,
     /// Number of assignments to kept workers that were checked.
     pub backfills: u64,

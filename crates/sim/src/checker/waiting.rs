@@ -1,4 +1,5 @@
-//! Checks that no chunk waits for a second while a worker has unreserved room for it, and that limits and pools hold.
+//! Checks that no chunk waits for a second while a worker has unreserved room for it, and that
+//! limits and pools hold.
 //!
 //! Both are promised only while no fault is active, and the last one is a grace period ago.
 
@@ -182,7 +183,8 @@ impl Sample<'_> {
             && !self.may_pause(job.job, machine.host)
     }
 
-    /// True if the limits of the account and the pools of the cluster allow `more` beside what runs.
+    /// True if the limits of the account and the pools of the cluster allow `more` beside what
+    /// runs.
     fn allows(&self, account: AccountId, more: &Resources) -> bool {
         let mut own = more.clone();
         let mut all = more.clone();
@@ -209,7 +211,8 @@ impl Sample<'_> {
                 .all(|(name, size)| all.named.get(name).is_none_or(|held| held <= size))
     }
 
-    /// A restarted worker or load balancer knows nothing of earlier successes, so only the latest runs count.
+    /// A restarted worker or load balancer knows nothing of earlier successes, so only the latest
+    /// runs count.
     fn may_pause(&self, job: JobId, worker: Host) -> bool {
         let runs = self
             .journal

@@ -281,7 +281,8 @@ impl Client {
                 let refused = self.jobs.remove(job).expect("it was submitted here");
                 !refused.plan.spec.start.after.is_empty()
             }
-            // The file is already deleted: by another client, or by this request if its first answer was lost.
+            // The file is already deleted: by another client, or by this request if its first
+            // answer was lost.
             ClientRequest::Remove { .. } => code == Some(ErrorCode::FileUnknown),
             ClientRequest::Cancel { job } | ClientRequest::Query { job } => {
                 code == Some(ErrorCode::UnknownJob)

@@ -1,5 +1,5 @@
-//! Tests access control. A client invites one guest user at a time; each guest joins, uses the cluster, and has its key
-//! revoked.
+//! Tests access control. A client invites one guest user at a time; each guest joins, uses the
+//! cluster, and has its key revoked.
 
 use wire::change::{AccessChange, NewInvitation};
 use wire::{ChangeAccess, ClientKey, FixedPart, NodeId, Record, Role};
@@ -51,7 +51,8 @@ impl Guests {
         ClientKey(key)
     }
 
-    /// Returns the next request and its sender's key. The key is all zeros if the sender is an operator.
+    /// Returns the next request and its sender's key. The key is all zeros if the sender is an
+    /// operator.
     pub fn frame(&mut self, operator: NodeId, request: u64) -> (Vec<u8>, ClientKey) {
         self.is_waiting = true;
 
@@ -109,7 +110,8 @@ impl Guests {
         )
     }
 
-    /// Handles the answer to the current request. Returns false if the request was wrongly accepted or refused.
+    /// Handles the answer to the current request. Returns false if the request was wrongly accepted
+    /// or refused.
     pub fn on_answer(&mut self, is_accepted: bool) -> bool {
         self.is_waiting = false;
         let (next, is_allowed) = match self.step {

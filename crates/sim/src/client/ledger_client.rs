@@ -1,8 +1,9 @@
 //! The ledger commands of a client.
 //!
-//! Each client issues coins of its own token, one at a time. At the end, its balance must equal the number of coins
-//! that it issued: a lower balance means that an acknowledged command was lost, a higher one that a command was applied
-//! twice. The first client also pays for work: it funds a protocol and runs a task repeatedly.
+//! Each client issues coins of its own token, one at a time. At the end, its balance must equal the
+//! number of coins that it issued: a lower balance means that an acknowledged command was lost, a
+//! higher one that a command was applied twice. The first client also pays for work: it funds a
+//! protocol and runs a task repeatedly.
 
 use std::collections::VecDeque;
 
@@ -70,7 +71,8 @@ pub struct LedgerClient {
     cluster: [u8; 16],
     /// Nonce of the last command.
     nonce: u64,
-    /// Number of issued coins. Includes the protocol's fund, which never shrinks because no run is long enough to earn a coin.
+    /// Number of issued coins. Includes the protocol's fund, which never shrinks because no run is
+    /// long enough to earn a coin.
     coins: u64,
     /// Commands that must run first.
     setup: VecDeque<(Kind, Value)>,
@@ -146,7 +148,8 @@ impl LedgerClient {
         self.has_task = true;
     }
 
-    /// Returns the next command: a setup command if any is left, and otherwise one that runs the task or issues a coin.
+    /// Returns the next command: a setup command if any is left, and otherwise one that runs the
+    /// task or issues a coin.
     pub fn frame(&mut self, sender: NodeId, request: u64, random: &mut Random) -> Vec<u8> {
         self.is_waiting = true;
 

@@ -12,7 +12,8 @@ use crate::random::Random;
 pub struct JobPlan {
     pub chunk_count: u32,
     pub behaviour: Behaviour,
-    /// The job's other options. Its `array` and `arguments` are overwritten from `chunk_count` and `behaviour`.
+    /// The job's other options. Its `array` and `arguments` are overwritten from `chunk_count` and
+    /// `behaviour`.
     pub spec: JobSpec,
     pub input: Option<StoredFile>,
     pub owner: AccountId,

@@ -49,7 +49,8 @@ pub fn limit(account: AccountId, kind: LimitKind, amount: u64) -> QuotaChange {
     }
 }
 
-/// The requests that set up a random run. Every chunk that `JobPlan::draw_needs` draws is within the limits.
+/// The requests that set up a random run. Every chunk that `JobPlan::draw_needs` draws is within
+/// the limits.
 pub fn random_setup(random: &mut Random) -> Vec<AccessChange> {
     let [ann, bob] = accounts();
     let mut changes = vec![

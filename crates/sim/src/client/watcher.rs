@@ -1,4 +1,5 @@
-//! Watches a job, and checks that each chunk ends once and that the job ends only after all its chunks.
+//! Watches a job, and checks that each chunk ends once and that the job ends only after all its
+//! chunks.
 
 use wire::event::LogEvent;
 use wire::{

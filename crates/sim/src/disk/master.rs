@@ -1,10 +1,10 @@
-//! The disk of a master. Writes are performed in order; in a crash, a pending write is either lost or completes without
-//! being reported.
+//! The disk of a master. Writes are performed in order; in a crash, a pending write is either lost
+//! or completes without being reported.
 //!
-//! The log behaves like raft-engine's. A write is one batch of records with a checksum at the end. A crash during a
-//! write leaves some of its records, the last one possibly garbled; a reader drops a batch with a wrong checksum. A
-//! mark beside the log holds the number of the last synced write, and a reader refuses a log that ends before that
-//! write.
+//! The log behaves like raft-engine's. A write is one batch of records with a checksum at the end.
+//! A crash during a write leaves some of its records, the last one possibly garbled; a reader drops
+//! a batch with a wrong checksum. A mark beside the log holds the number of the last synced write,
+//! and a reader refuses a log that ends before that write.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,8 +13,8 @@ use wire::{BuildName, Duration, Instant};
 
 use crate::random::Random;
 
-/// A write that a master requested. A snapshot is a separate file, renamed once it is complete: a crash leaves all of
-/// it or nothing.
+/// A write that a master requested. A snapshot is a separate file, renamed once it is complete: a
+/// crash leaves all of it or nothing.
 #[derive(Debug)]
 pub enum Write {
     Persist(Persist),
@@ -71,7 +71,8 @@ pub struct MasterDisk {
 }
 
 impl MasterDisk {
-    /// Returns the state that a new process recovers. Panics if the log ends before the last synced write.
+    /// Returns the state that a new process recovers. Panics if the log ends before the last synced
+    /// write.
     pub fn recover(&mut self) -> Recovered {
         self.torn.clear();
         let (last, mark) = (self.last_write, self.mark);
@@ -109,7 +110,8 @@ impl MasterDisk {
             .any(|write| matches!(write, Write::Persist(_)))
     }
 
-    /// True if the oldest pending write is a log write. Only such a write reports `DiskFull` to the core.
+    /// True if the oldest pending write is a log write. Only such a write reports `DiskFull` to the
+    /// core.
     pub fn is_persist_next(&self) -> bool {
         matches!(self.pending.front(), Some(Write::Persist(_)))
     }
@@ -135,7 +137,8 @@ impl MasterDisk {
                 index,
                 bytes,
             } => {
-                // Keep the newest, whichever was written last: a fetched snapshot may overtake a local one.
+                // Keep the newest, whichever was written last: a fetched snapshot may overtake a
+                // local one.
                 if index >= self.snapshot_index {
                     self.durable.snapshot = Some(bytes);
                     self.snapshot_index = index;
@@ -196,7 +199,8 @@ impl MasterDisk {
         Some(entry)
     }
 
-    /// Flips a bit of the last entry. The checksum stays valid, so recovery does not detect the change.
+    /// Flips a bit of the last entry. The checksum stays valid, so recovery does not detect the
+    /// change.
     pub fn corrupt_log(&mut self) {
         let entry = self
             .durable
@@ -212,7 +216,8 @@ impl MasterDisk {
         entry.data = data.into();
     }
 
-    /// Completes a random number of the pending writes without reporting them, and interrupts the next one.
+    /// Completes a random number of the pending writes without reporting them, and interrupts the
+    /// next one.
     pub fn crash(&mut self, random: &mut Random) {
         let mut mark = self.mark;
         for _ in 0..random.between(0, self.pending.len() as u64 + 1) {
@@ -225,7 +230,8 @@ impl MasterDisk {
         }
         if let Some(Write::Persist(persist)) = self.pending.pop_front() {
             self.torn = self.records(persist);
-            // Always drop at least the last record, the write's number, so that the write is incomplete.
+            // Always drop at least the last record, the write's number, so that the write is
+            // incomplete.
             self.torn
                 .truncate(random.between(0, self.torn.len() as u64) as usize);
             if random.happens(500) {

@@ -51,7 +51,8 @@ impl MasterShell {
         mut disk: MasterDisk,
         context: &mut TurnContext<'_>,
     ) -> Self {
-        // Small limits, so that a short run has snapshots, compacted logs and watchers that fall behind.
+        // Small limits, so that a short run has snapshots, compacted logs and watchers that fall
+        // behind.
         let snapshot_entries = identity
             .snapshot_entries
             .unwrap_or(context.random.between(20, 400));
@@ -60,15 +61,16 @@ impl MasterShell {
                 .event_bytes_max
                 .unwrap_or(context.random.between(1_000, 200_000) as usize),
             log_entries_kept: context.random.between(0, 20),
-            // Small, so that short jobs have segments and the records sometimes exceed their limit. Each master has its
-            // own limits. A record limit below the size of one batch of results would make recovery too slow.
+            // Small, so that short jobs have segments and the records sometimes exceed their limit.
+            // Each master has its own limits. A record limit below the size of one batch of results
+            // would make recovery too slow.
             segment_chunks: context.random.between(2, 40) as u32,
             record_bytes_max: context.random.between(500, 20_000),
             ..Limits::default()
         };
 
-        // Short, so that some unused files are deleted before clients want to use them again. Job records need no short
-        // retention, because clients delete them explicitly.
+        // Short, so that some unused files are deleted before clients want to use them again. Job
+        // records need no short retention, because clients delete them explicitly.
         let idle_files_s = Duration::from_millis(context.random.between(2_000, 12_000));
         let retention = Retention {
             idle_files_s,

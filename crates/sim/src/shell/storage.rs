@@ -12,11 +12,12 @@ use crate::disk::{StorageDisk, StorageWork};
 use crate::network::{self, Host};
 use crate::transfer::SimUpload;
 
-/// The timer that continues copying. All other timers have the number of a disk order, and those start at 1.
+/// The timer that continues copying. All other timers have the number of a disk order, and those
+/// start at 1.
 const COPIES_DUE: u64 = 0;
 
-/// How long a storage node keeps a file that is not in the log. Long enough for all files stored during the faults to
-/// be recorded.
+/// How long a storage node keeps a file that is not in the log. Long enough for all files stored
+/// during the faults to be recorded.
 pub const LEASE: Duration = Duration::from_secs(45);
 
 /// Files that are being copied to another node, one at a time.

@@ -1,4 +1,5 @@
-//! The simulated shell of a worker. Programs are simulated; file transfers use the real code of `content`.
+//! The simulated shell of a worker. Programs are simulated; file transfers use the real code of
+//! `content`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,8 +24,8 @@ use crate::transfer::{SimDownload, SimUpload};
 /// Maximum number of runs whose outputs are stored in one file.
 const RUNS_PER_FILE_MAX: usize = 16;
 
-/// How often the output of a running program is saved. Short, because most simulated programs run for about 20 ms or
-/// less.
+/// How often the output of a running program is saved. Short, because most simulated programs run
+/// for about 20 ms or less.
 const SAVE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How many starts in a thousand fail in a random run.

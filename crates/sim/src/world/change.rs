@@ -14,7 +14,8 @@ use crate::role::Process;
 use crate::schedule::{FaultStep, Scheduled};
 use crate::shell::{LoadBalancerShell, MasterShell, StorageShell, WorkerShell};
 
-/// Time from the start of a write to the crash of `FaultStep::CrashOnWrite`. Shorter than any write.
+/// Time from the start of a write to the crash of `FaultStep::CrashOnWrite`. Shorter than any
+/// write.
 const MOMENT_US: u64 = 50;
 
 impl World {
@@ -83,7 +84,8 @@ impl World {
         }
     }
 
-    /// Cuts the leader off from the other masters, but not from its clients, and pauses it for a while.
+    /// Cuts the leader off from the other masters, but not from its clients, and pauses it for a
+    /// while.
     fn depose(&mut self, pause: Duration, cut: Duration) {
         let Some(leader) = self.leader() else { return };
         let now = self.now;

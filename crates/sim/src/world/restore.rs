@@ -35,7 +35,8 @@ impl World {
         (shell.core.state().index == history.state.index).then(backup)
     }
 
-    /// Stops all masters and clients, and gives `host` the backup. The other masters keep their disks and stay down.
+    /// Stops all masters and clients, and gives `host` the backup. The other masters keep their
+    /// disks and stay down.
     pub fn restore(&mut self, backup: &SimBackup, host: Host) {
         let clients: Vec<Host> = (1..=self.settings.clients)
             .map(|client| self.client(client))

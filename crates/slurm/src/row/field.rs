@@ -231,7 +231,8 @@ impl Row {
         }
     }
 
-    /// The value of a field, by any of its names in `squeue` and `sacct`. `None` = there is no such field.
+    /// The value of a field, by any of its names in `squeue` and `sacct`. `None` = there is no such
+    /// field.
     pub fn field(&self, name: &str, style: Style, now: WallTime) -> Option<String> {
         let name = name.to_ascii_lowercase();
         self.identity_field(&name, style)

@@ -86,7 +86,8 @@ impl DraftBuilder<'_> {
         Ok(())
     }
 
-    /// Turns each `--software job:JOB/DIR` into an input, and returns the mounts at the paths where they were built.
+    /// Turns each `--software job:JOB/DIR` into an input, and returns the mounts at the paths where
+    /// they were built.
     pub(super) fn take_built_software(
         &mut self,
         request: &mut JobRequest,
@@ -143,7 +144,8 @@ impl DraftBuilder<'_> {
         Ok(mounts)
     }
 
-    /// Replaces `last`, and the results that exist by stored files. Moves the local inputs to `options`.
+    /// Replaces `last`, and the results that exist by stored files. Moves the local inputs to
+    /// `options`.
     pub(super) fn replace_inputs(
         &mut self,
         request: &mut JobRequest,
@@ -224,8 +226,8 @@ impl DraftBuilder<'_> {
             .collect())
     }
 
-    /// Adds results of another job to `placed`. Existing results become stored files. The others stay as they are, and
-    /// so do those that each chunk reads from its counterpart.
+    /// Adds results of another job to `placed`. Existing results become stored files. The others
+    /// stay as they are, and so do those that each chunk reads from its counterpart.
     fn add_results(
         &mut self,
         mut word: Text,
@@ -253,7 +255,8 @@ impl DraftBuilder<'_> {
             .iter()
             .any(|after| after.is_on(parent.job));
 
-        // `.finished` selects the chunks that have finished by now, unless this job waits for the other one anyway.
+        // `.finished` selects the chunks that have finished by now, unless this job waits for the
+        // other one anyway.
         let do_exist = wanted.is_partial && !is_awaited
             || parent.has_ended && !wanted.is_same_chunk && !wanted.is_merged;
         if !do_exist {

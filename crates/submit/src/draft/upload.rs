@@ -85,7 +85,8 @@ impl DraftBuilder<'_> {
         Ok(())
     }
 
-    /// Adds the line about what a job sends, and its further notes, unless an earlier job had the same.
+    /// Adds the line about what a job sends, and its further notes, unless an earlier job had the
+    /// same.
     fn add_notes(&mut self, titles: &[String], remarks: Vec<String>, notes: Vec<String>) {
         let sent = (!titles.is_empty()).then(|| format!("sent {}", titles.join(", ")));
         let line = sent

@@ -13,7 +13,8 @@ use super::{Here, LocalOptions};
 use crate::local::refuse_url;
 use crate::table::LocalRows;
 
-/// Maximum number of directories outside the folder that are mounted. If there are more, their parents are.
+/// Maximum number of directories outside the folder that are mounted. If there are more, their
+/// parents are.
 const DIRECTORIES_MAX: usize = 64;
 
 #[derive(Default)]

@@ -1,4 +1,5 @@
-//! The files of the working directory: the folder, the paths that the command names, and those of `--input`.
+//! The files of the working directory: the folder, the paths that the command names, and those of
+//! `--input`.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -19,7 +20,8 @@ use super::{Here, LocalOptions, PlannedTree, ProjectPlan};
 pub(super) const DEFAULT_SIZE_MAX: u64 = 256 << 20;
 /// Number of paths that a remark lists.
 const LISTED_MAX: usize = 8;
-/// Building a Python package leaves these in its source. They are usually ignored, but an editable package needs them.
+/// Building a Python package leaves these in its source. They are usually ignored, but an editable
+/// package needs them.
 const BUILD_PRODUCTS: [&str; 3] = ["!*.so", "!_version.py", "!*.egg-info"];
 
 /// How much of the folder is sent.
@@ -179,7 +181,8 @@ impl<'a> FolderFiles<'a> {
         Ok(())
     }
 
-    /// The path in the working directory of each `--input`, with its source. In a folder, files keep their paths.
+    /// The path in the working directory of each `--input`, with its source. In a folder, files
+    /// keep their paths.
     fn input_places(&self, extent: Extent) -> Result<Vec<(PathBuf, &'a Path)>, Failure> {
         let mut places = Vec::new();
         let mut taken: Vec<(PathBuf, Option<PathBuf>)> = self
@@ -285,7 +288,8 @@ impl<'a> FolderFiles<'a> {
         is_of_chunk || is_apart(path, metadata)
     }
 
-    /// True for an entry that a cached job gets only if its command names it, or a directory above it.
+    /// True for an entry that a cached job gets only if its command names it, or a directory above
+    /// it.
     fn is_unkeyed(&self, path: &Path, metadata: &Metadata, extent: Extent) -> bool {
         let Some(unkeyed) = &self.options.unkeyed else {
             return false;
@@ -360,7 +364,8 @@ impl<'a> FolderFiles<'a> {
         .is_too_large)
     }
 
-    /// The remarks about the entries that the folder has here, but not on the workers, and about the opposite surprise.
+    /// The remarks about the entries that the folder has here, but not on the workers, and about
+    /// the opposite surprise.
     fn remarks(&self, software: &SoftwareSet<'_>) -> impl Iterator<Item = String> + use<> {
         let here = self.here;
         let name = |path: &PathBuf| here.shown(path) + if path.is_dir() { "/" } else { "" };

@@ -1,7 +1,8 @@
 //! Finds the local files that a command names, and its program.
 //!
-//! Any word of any argument may be a name, because an argument may be the script of a shell. A word that merely
-//! happens to be one costs some bytes. A missed one makes the program fail, or run without its data.
+//! Any word of any argument may be a name, because an argument may be the script of a shell. A word
+//! that merely happens to be one costs some bytes. A missed one makes the program fail, or run
+//! without its data.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -34,10 +35,12 @@ const SYSTEM_PROGRAMS: [&str; 6] = [
     "/usr/local/bin",
     "/usr/local/sbin",
 ];
-/// An argument in one of these directories is expected to exist on the workers, as are those of the system.
+/// An argument in one of these directories is expected to exist on the workers, as are those of the
+/// system.
 const COMMON_DIRECTORIES: [&str; 4] = ["/boot", "/opt", "/run", "/var"];
 
-/// Words that stand for the whole folder. Test runners search it, and would pass if they found nothing.
+/// Words that stand for the whole folder. Test runners search it, and would pass if they found
+/// nothing.
 const LOOKING_WORDS: [&str; 4] = [".", "./", "unittest", "pytest"];
 /// Number of the named scripts that are searched for an environment, and of the bytes of each.
 const SCRIPTS_EXAMINED_MAX: usize = 16;
@@ -47,9 +50,11 @@ const SCRIPT_SIZE_MAX: u64 = 64 * 1024;
 pub(super) struct NamedPaths {
     /// Existing paths in the folder that no input provides.
     pub(super) inside: BTreeSet<PathBuf>,
-    /// Directories of the folder in which the command names something that does not exist, such as an output.
+    /// Directories of the folder in which the command names something that does not exist, such as
+    /// an output.
     pub(super) parents: BTreeSet<PathBuf>,
-    /// Absolute paths outside the folder that may be in an environment, each with the word that names it.
+    /// Absolute paths outside the folder that may be in an environment, each with the word that
+    /// names it.
     pub(super) outside: BTreeSet<(PathBuf, PathBuf)>,
     /// The absolute paths of the program and of its interpreter.
     pub(super) programs: BTreeSet<PathBuf>,
@@ -89,7 +94,8 @@ struct WordSearch<'a> {
 }
 
 impl NamedPaths {
-    /// True if a pattern of the command matches this path of the folder, a directory above it, or something in it.
+    /// True if a pattern of the command matches this path of the folder, a directory above it, or
+    /// something in it.
     pub(super) fn has_match(&self, inner: &Path) -> bool {
         let next = self.matched.range(inner.to_owned()..).next();
         next.is_some_and(|next| next.starts_with(inner))
@@ -198,7 +204,8 @@ impl NamedPaths {
         Some(path.into_os_string().into_encoded_bytes())
     }
 
-    /// Returns a note if a later word of the command is a program here that is neither the system's nor sent.
+    /// Returns a note if a later word of the command is a program here that is neither the system's
+    /// nor sent.
     pub(super) fn note_of_programs(
         &self,
         request: &JobRequest,
@@ -228,7 +235,8 @@ impl NamedPaths {
         ))
     }
 
-    /// Returns a note if arguments name local files that are not sent, with the `--input` options to add.
+    /// Returns a note if arguments name local files that are not sent, with the `--input` options
+    /// to add.
     pub(super) fn note_of_unsent(&self, has_folder: bool, project: &Project) -> Option<String> {
         let is_mounted = |path: &Path| {
             project
@@ -412,12 +420,14 @@ impl WordSearch<'_> {
         }
     }
 
-    /// True if the folder has this path. A cached job does not see what an earlier run of its command has added.
+    /// True if the folder has this path. A cached job does not see what an earlier run of its
+    /// command has added.
     fn exists(&self, inner: &Path) -> bool {
         inner.exists() && !self.options.is_own_result(&self.here.path.join(inner))
     }
 
-    /// Notes the environments of the folder that a wrapper script or the Makefile uses, as in `. .venv/bin/activate`.
+    /// Notes the environments of the folder that a wrapper script or the Makefile uses, as in
+    /// `. .venv/bin/activate`.
     fn find_environments_in_scripts(&mut self) {
         let environments: Vec<&OsString> = self
             .names
@@ -468,7 +478,8 @@ impl WordSearch<'_> {
         }
     }
 
-    /// True if an input lies at, above or below this path. The file of one chunk provides nothing to the others.
+    /// True if an input lies at, above or below this path. The file of one chunk provides nothing
+    /// to the others.
     fn is_provided(&self, path: &Path, is_varying: bool) -> bool {
         let has_below = |paths: &BTreeSet<PathBuf>| {
             paths
@@ -497,8 +508,8 @@ fn is_system_program(path: &Path) -> bool {
         .any(|system| path.parent() == Some(Path::new(system)))
 }
 
-/// The parts of an argument that may be paths: all of it, what follows `=` or an option such as `-I`, quoted texts, and
-/// the words of a shell.
+/// The parts of an argument that may be paths: all of it, what follows `=` or an option such as
+/// `-I`, quoted texts, and the words of a shell.
 fn words(argument: &[u8]) -> BTreeSet<Vec<u8>> {
     const ESCAPED_SPACE: &[u8] = b"\0";
     let joined = replace(argument, br"\ ", ESCAPED_SPACE);

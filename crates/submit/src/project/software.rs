@@ -1,6 +1,8 @@
-//! The software that a job takes along: environments, their interpreters and editable packages, and other prefixes.
+//! The software that a job takes along: environments, their interpreters and editable packages, and
+//! other prefixes.
 //!
-//! Each is mounted at the path that it has here, because scripts, libraries and settings contain that path.
+//! Each is mounted at the path that it has here, because scripts, libraries and settings contain
+//! that path.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -26,7 +28,8 @@ pub(super) struct SoftwareSet<'a> {
     here: &'a Here,
     /// False for a job in an image.
     can_mount: bool,
-    /// Directories that are sent completely, by their real paths, with all paths at which they appear.
+    /// Directories that are sent completely, by their real paths, with all paths at which they
+    /// appear.
     whole: BTreeMap<PathBuf, BTreeSet<PathBuf>>,
     /// Those of `--software`, in order.
     prefixes: Vec<PathBuf>,
@@ -96,8 +99,8 @@ impl<'a> SoftwareSet<'a> {
         Ok(())
     }
 
-    /// Takes the inputs that are environments in the folder, which work only at their own paths. Returns true if there
-    /// are any.
+    /// Takes the inputs that are environments in the folder, which work only at their own paths.
+    /// Returns true if there are any.
     pub(super) fn take_inputs(&mut self, inputs: &mut Vec<LocalInput>) -> Result<bool, Failure> {
         let mut is_any_inside = false;
         for input in std::mem::take(inputs) {
@@ -112,8 +115,8 @@ impl<'a> SoftwareSet<'a> {
         Ok(is_any_inside)
     }
 
-    /// Adds the environments that the command uses, and removes their files from `named`. Returns true if it names one
-    /// by a relative path.
+    /// Adds the environments that the command uses, and removes their files from `named`. Returns
+    /// true if it names one by a relative path.
     pub(super) fn add_defaults(
         &mut self,
         named: &mut NamedPaths,
@@ -196,7 +199,8 @@ impl<'a> SoftwareSet<'a> {
         Ok(relative.iter().any(|path| is_sent(path)))
     }
 
-    /// Adds the directory of a program that was typed as `../NAME`, because the program may use its neighbours.
+    /// Adds the directory of a program that was typed as `../NAME`, because the program may use its
+    /// neighbours.
     pub(super) fn add_program(&mut self, program: &Path, can_place: bool) -> Result<(), Failure> {
         let directory = program.parent().expect("a file has a directory");
         if self.has(program) && can_place {
@@ -253,7 +257,8 @@ impl<'a> SoftwareSet<'a> {
         Ok(())
     }
 
-    /// Adds the Python that a venv was made from, or requires it of the workers if it is the system's.
+    /// Adds the Python that a venv was made from, or requires it of the workers if it is the
+    /// system's.
     fn add_interpreter(&mut self, venv: &Path) -> Result<(), Failure> {
         let Ok(settings) = fs::read_to_string(venv.join("pyvenv.cfg")) else {
             return Ok(());
@@ -446,7 +451,8 @@ impl<'a> SoftwareSet<'a> {
                 .map(|prefix| mount(prefix, MountKind::Prefix)),
         );
         for (root, mut paths, set) in trees {
-            // If the folder cannot have its own path, relative paths must still lead to the software in it.
+            // If the folder cannot have its own path, relative paths must still lead to the
+            // software in it.
             let inner = paths
                 .iter()
                 .filter_map(|path| path.strip_prefix(&self.here.path).ok());

@@ -1,5 +1,6 @@
-//! The files that the folder of a cached job leaves out. The folder is in the key of every chunk, so each of these
-//! would make all chunks run again: the table, the files of other chunks, and the results of the last run.
+//! The files that the folder of a cached job leaves out. The folder is in the key of every chunk,
+//! so each of these would make all chunks run again: the table, the files of other chunks, and the
+//! results of the last run.
 
 use std::collections::BTreeSet;
 use std::fs::Metadata;
@@ -52,7 +53,8 @@ impl UnkeyedFiles {
         self.results.contains(path, found, None)
     }
 
-    /// True for what an earlier run of the same command and row has made anew. If the command names it, it names its output.
+    /// True for what an earlier run of the same command and row has made anew. If the command names
+    /// it, it names its output.
     pub(super) fn is_own_result(&self, path: &Path) -> bool {
         path.symlink_metadata()
             .is_ok_and(|found| self.results.contains(path, &found, Some(&self.commands)))

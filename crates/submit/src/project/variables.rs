@@ -1,5 +1,5 @@
-//! The variables of this shell that a job gets. By default these are only those that find software, the locale and the
-//! time zone, so that no secret travels by accident.
+//! The variables of this shell that a job gets. By default these are only those that find software,
+//! the locale and the time zone, so that no secret travels by accident.
 
 use std::env;
 use std::ffi::OsStr;
@@ -52,14 +52,16 @@ const LOCALE: [&str; 7] = [
     "LC_TIME",
 ];
 
-/// True for a variable that describes this shell or the job that this process runs in, and that no job inherits.
+/// True for a variable that describes this shell or the job that this process runs in, and that no
+/// job inherits.
 pub fn is_own_variable(name: &str) -> bool {
     // These two select the cluster and the account.
     let is_of_job = name.starts_with("ZG_") && !["ZG_CLUSTER", "ZG_ACCOUNT"].contains(&name);
     is_of_job || ["_", "OLDPWD", "PWD", "SHLVL", "TMPDIR"].contains(&name)
 }
 
-/// Gives all variables of a request their values. One whose typed value has a column then differs for each chunk.
+/// Gives all variables of a request their values. One whose typed value has a column then differs
+/// for each chunk.
 pub fn settle_variables(
     request: &mut JobRequest,
     names: &TemplateNames<'_>,
@@ -115,7 +117,8 @@ fn fill(variable: &mut Variable) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Adds the variables that are sent by default. If the program is unknown here, the worker's own `PATH` has to find it.
+/// Adds the variables that are sent by default. If the program is unknown here, the worker's own
+/// `PATH` has to find it.
 pub(super) fn add_defaults(request: &mut JobRequest, project: &Project, is_program_unknown: bool) {
     for (name, value) in env::vars_os() {
         let text = name.to_string_lossy();

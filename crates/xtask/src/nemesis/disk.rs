@@ -3,7 +3,8 @@
 use crate::{Result, shell};
 use std::path::Path;
 
-/// Copies a directory into a new ext4 file system in a sparse file, and mounts that over the directory.
+/// Copies a directory into a new ext4 file system in a sparse file, and mounts that over the
+/// directory.
 pub(super) fn mount(directory: &Path) -> Result {
     // No blocks are reserved for root, because all processes run as root.
     run(
@@ -12,7 +13,8 @@ pub(super) fn mount(directory: &Path) -> Result {
     )
 }
 
-/// Fills the disk with files of 2 GiB, 1 GiB, and so on down to 4 KiB, skipping those that do not fit.
+/// Fills the disk with files of 2 GiB, 1 GiB, and so on down to 4 KiB, skipping those that do not
+/// fit.
 pub(super) fn fill(directory: &Path) -> Result {
     let script = r#"mkdir "$1/ballast"
         for power in $(seq 31 -1 12); do

@@ -99,7 +99,8 @@ impl Fault {
         Kind::ALL.into_iter().flat_map(of)
     }
 
-    /// Parses a kind, such as `kill`, which stands for all its targets, or a single fault, such as `kill-leader`.
+    /// Parses a kind, such as `kill`, which stands for all its targets, or a single fault, such as
+    /// `kill-leader`.
     pub(super) fn parse(name: &str) -> Result<Vec<Fault>, String> {
         let found: Vec<Fault> = Fault::all()
             .filter(|fault| fault.name() == name || fault.kind.name() == name)

@@ -1,7 +1,8 @@
 //! The history of a run: all answers of the cluster, and checks that they are consistent.
 //!
-//! Each answer has a term and a log index. If a request was sent after some answer had arrived, its own answer must not
-//! have a smaller index. All answers that refer to the same log entry must agree.
+//! Each answer has a term and a log index. If a request was sent after some answer had arrived, its
+//! own answer must not have a smaller index. All answers that refer to the same log entry must
+//! agree.
 
 use super::fault::Fault;
 use super::journal::{Journal, Start};
@@ -11,10 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// At most this many errors are reported.
 const ERRORS_MAX: usize = 20;
 
-/// Chunks that started up to this long before a fault on their worker may lose their results and run again.
+/// Chunks that started up to this long before a fault on their worker may lose their results and
+/// run again.
 const LOST_RESULTS_US: u64 = 5_000_000;
 
-/// For this long after a fault has ended, its worker may still start chunks that other workers have taken over.
+/// For this long after a fault has ended, its worker may still start chunks that other workers have
+/// taken over.
 const OBSOLETE_RUNS_US: u64 = 10_000_000;
 
 /// An answer. All times are in microseconds, from the same clock.
@@ -25,14 +28,14 @@ pub(super) struct LoadAnswer<'a> {
     /// When the request was first sent.
     pub(super) begun: u64,
     pub(super) ended: u64,
-    /// Submit and cancel: the term of the entry, 0 if the log no longer contains it. Otherwise, the term of the leader that
-    /// answered.
+    /// Submit and cancel: the term of the entry, 0 if the log no longer contains it. Otherwise, the
+    /// term of the leader that answered.
     pub(super) term: u64,
     /// Submit and cancel: the index of the entry. Otherwise, the index that the leader had applied.
     pub(super) index: u64,
     pub(super) job: &'a str,
-    /// Submit: the number of the job, and its number of chunks. Cancel: how many chunks were canceled. Query: the number of
-    /// the job. Wait: its results.
+    /// Submit: the number of the job, and its number of chunks. Cancel: how many chunks were
+    /// canceled. Query: the number of the job. Wait: its results.
     reply: &'a str,
 }
 
@@ -58,8 +61,8 @@ pub(super) struct LedgerCall<'a> {
     ended: u64,
     /// The work that was recorded or paid for, in microseconds.
     amount: u64,
-    /// `now` if this attempt took effect, `before` if an earlier attempt did and its answer was lost, or the error code
-    /// of a refusal.
+    /// `now` if this attempt took effect, `before` if an earlier attempt did and its answer was
+    /// lost, or the error code of a refusal.
     outcome: &'a str,
 }
 
@@ -115,7 +118,8 @@ pub(super) struct LoadHistory<'a> {
     pub(super) files: BTreeSet<&'a str>,
     /// Each read of a file: the file's id, and either `right` or the error.
     pub(super) reads: Vec<(&'a str, &'a str)>,
-    /// The outcome of each guest: the word `right`, or an error. A guest is a temporary user that runs one job.
+    /// The outcome of each guest: the word `right`, or an error. A guest is a temporary user that
+    /// runs one job.
     pub(super) guests: Vec<&'a str>,
 }
 
@@ -268,7 +272,8 @@ impl<'a> LoadHistory<'a> {
         finished.map(|[chunk, _, attempt]| (chunk, attempt))
     }
 
-    /// How many payments were interrupted by a kill of the leader, and how many of these had already taken effect.
+    /// How many payments were interrupted by a kill of the leader, and how many of these had
+    /// already taken effect.
     pub(super) fn interrupted_payments(&self) -> (usize, usize) {
         let kills = self
             .faults
@@ -314,8 +319,8 @@ impl<'a> LoadHistory<'a> {
         errors
     }
 
-    /// If a request was sent after an answer arrived, its own answer has no smaller term or index. If it changed the
-    /// state, its index is larger.
+    /// If a request was sent after an answer arrived, its own answer has no smaller term or index.
+    /// If it changed the state, its index is larger.
     fn check_order(&self, errors: &mut Vec<String>) {
         let mut begun: Vec<&LoadAnswer> = self.answers.iter().collect();
         let mut ended = begun.clone();
@@ -341,8 +346,8 @@ impl<'a> LoadHistory<'a> {
         }
     }
 
-    /// Each index has one term, terms increase with the index, and no leader answers from entries of a term later than
-    /// its own.
+    /// Each index has one term, terms increase with the index, and no leader answers from entries
+    /// of a term later than its own.
     fn check_terms(&self, errors: &mut Vec<String>) {
         let mut terms: BTreeMap<u64, u64> = BTreeMap::new();
         for answer in self
@@ -402,7 +407,8 @@ impl<'a> LoadHistory<'a> {
         }
     }
 
-    /// At the end, every acknowledged job exists, every job was submitted, and every chunk has exactly one result.
+    /// At the end, every acknowledged job exists, every job was submitted, and every chunk has
+    /// exactly one result.
     fn check_jobs(&self, errors: &mut Vec<String>) {
         let mut known: BTreeSet<&str> = self.failures.iter().map(|failure| failure.job).collect();
         for submit in self.submits() {
@@ -472,7 +478,8 @@ impl<'a> LoadHistory<'a> {
                 .iter()
                 .filter(|[_, state, _]| *state == "canceled")
                 .count() as u64;
-            // The answer of the request that canceled a chunk may be lost; repeated requests then cancel nothing.
+            // The answer of the request that canceled a chunk may be lost; repeated requests then
+            // cancel nothing.
             match canceled.get(job) {
                 Some(count) if *count <= final_count => {}
                 None if final_count == 0 => {}
@@ -516,7 +523,8 @@ fn numbers(text: &str) -> Vec<u64> {
         .collect()
 }
 
-/// Returns the number, state and attempt of each chunk from results such as `0:finished:1:…,1:canceled`.
+/// Returns the number, state and attempt of each chunk from results such as
+/// `0:finished:1:…,1:canceled`.
 fn chunk_results(results: &str) -> Vec<[&str; 3]> {
     let parts = |result| {
         let mut parts = str::split(result, ':');
@@ -526,8 +534,8 @@ fn chunk_results(results: &str) -> Vec<[&str; 3]> {
 }
 
 impl LoadHistory<'_> {
-    /// Checks that each finished chunk ran as the attempt in its result, and that no chunk ran twice unless its worker had a
-    /// fault.
+    /// Checks that each finished chunk ran as the attempt in its result, and that no chunk ran
+    /// twice unless its worker had a fault.
     pub(super) fn check_starts(&self, errors: &mut Vec<String>) {
         let chunks = self.journal.chunks();
         let mut jobs: Vec<&str> = chunks.keys().map(|(job, _)| *job).collect();
@@ -575,11 +583,13 @@ mod tests {
         query 31 40 2 6 a 1\nsubmit 22 50 2 7 b 2 1\ncancel 51 60 2 8 b 1\nwait 30 70 2 9 a 0:finished:1,1:finished:2\n\
         end a 1 2 0:finished:1,1:finished:2\nend b 2 1 0:canceled\n";
 
-    /// Three jobs and a query at the same time, so that their order does not matter. Two jobs share an entry.
+    /// Three jobs and a query at the same time, so that their order does not matter. Two jobs share
+    /// an entry.
     const AT_ONCE: &str = "submit 10 20 2 5 a 1 1\nsubmit 11 21 2 5 b 2 1\nsubmit 12 22 3 6 c 3 1\nquery 13 23 3 6 a 1\n\
         end a 1 1 0:finished:1\nend b 2 1 0:finished:1\nend c 3 1 0:finished:1\n";
 
-    /// Recorded and paid work. The leader is killed after it has made the second payment but before it answers.
+    /// Recorded and paid work. The leader is killed after it has made the second payment but before
+    /// it answers.
     const PAID: &str = "count 1 2 30 now\npay 3 4 30 now\ncount 5 6 12 now\nharm 8 kill-leader m1\npay 7 9 12 before\n\
         count 10 11 5 now\nbooks 47 5 42\n";
 
@@ -604,8 +614,8 @@ mod tests {
             (1, "kill-leader", 25)
         );
         assert_eq!(LoadHistory::parse(AT_ONCE, "").unwrap().check(), [""; 0]);
-        // The log may no longer contain the entry of a repeated submit, and a leader may answer from entries of earlier
-        // terms.
+        // The log may no longer contain the entry of a repeated submit, and a leader may answer
+        // from entries of earlier terms.
         assert_eq!(
             errors_after(AT_ONCE, "submit 12 22 3 6 c", "submit 12 22 0 6 c"),
             0

@@ -1,4 +1,5 @@
-//! Which chunks ran, when and where, according to the chunks themselves: each adds a line to the journal as soon as it starts.
+//! Which chunks ran, when and where, according to the chunks themselves: each adds a line to the
+//! journal as soon as it starts.
 
 use crate::Result;
 use std::collections::BTreeMap;

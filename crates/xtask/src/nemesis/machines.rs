@@ -1,5 +1,5 @@
-//! The cluster that nemesis tests. It is created by `zg cluster init`, as for real machines. Each process has its own
-//! network address and disk.
+//! The cluster that nemesis tests. It is created by `zg cluster init`, as for real machines. Each
+//! process has its own network address and disk.
 
 use super::process::NemesisProcess;
 use super::{disk, network};
@@ -17,7 +17,8 @@ pub(super) const WORKERS: [&str; 2] = ["worker1", "worker2"];
 /// The machine of all clients.
 pub(super) const CLIENTS: &str = "clients";
 const SLOTS_PER_WORKER: u32 = 4;
-/// Time between checks of the cluster's state, and thus also the delay before a killed process is restarted.
+/// Time between checks of the cluster's state, and thus also the delay before a killed process is
+/// restarted.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const POLLS_MAX: u32 = 300;
 
@@ -35,7 +36,8 @@ pub(super) struct Machines {
 }
 
 impl Machines {
-    /// Starts a cluster with the program `first`, and waits until all its nodes are up. Clients use the `zg` in `programs`.
+    /// Starts a cluster with the program `first`, and waits until all its nodes are up. Clients use
+    /// the `zg` in `programs`.
     pub(super) fn start(programs: &Path, first: &Path) -> Result<Machines> {
         let names = [&MASTERS[..], &LOAD_BALANCERS, &STORAGES, &WORKERS].concat();
         network::create(&[&names[..], &[CLIENTS]].concat())?;
@@ -144,8 +146,8 @@ impl Machines {
             .unwrap_or_default())
     }
 
-    /// Restarts processes that have ended, and waits until all are registered and up, and there are a leader and a primary
-    /// load balancer.
+    /// Restarts processes that have ended, and waits until all are registered and up, and there are
+    /// a leader and a primary load balancer.
     pub(super) fn wait_until_complete(&mut self) -> Result {
         let mut missing = String::new();
         for _ in 0..POLLS_MAX {
@@ -187,7 +189,8 @@ impl Machines {
         missing.collect::<Vec<_>>().join(", ")
     }
 
-    /// Stops all processes, workers first, and returns a message for each process that exited unexpectedly.
+    /// Stops all processes, workers first, and returns a message for each process that exited
+    /// unexpectedly.
     pub(super) fn stop(mut self) -> Result<Vec<String>> {
         for process in self.processes.into_iter().rev() {
             self.unexpected_ends.extend(process.stop()?);

@@ -1,11 +1,12 @@
-//! A network of machines, as network namespaces: each has an address and a link to a router, which can drop traffic between
-//! any two of them.
+//! A network of machines, as network namespaces: each has an address and a link to a router, which
+//! can drop traffic between any two of them.
 
 use crate::{Result, output, shell};
 use std::path::Path;
 use std::process::Command;
 
-/// Creates a router, and a machine for each argument. The router's link to a machine has the machine's name.
+/// Creates a router, and a machine for each argument. The router's link to a machine has the
+/// machine's name.
 const CREATE: &str = r#"
 mkdir -p /run/netns
 mount -t tmpfs nemesis /run/netns
@@ -63,8 +64,8 @@ fn nft(command: &str) -> Result {
     output("nsenter", &["--net=/run/netns/router", "nft", command]).map(drop)
 }
 
-/// Returns a command that runs a program on a simulated machine. The wrappers `exec` the program, so it has the pid of
-/// the spawned child. The kernel kills it when this process ends.
+/// Returns a command that runs a program on a simulated machine. The wrappers `exec` the program,
+/// so it has the pid of the spawned child. The kernel kills it when this process ends.
 pub(super) fn command(name: &str, program: &Path) -> Command {
     let mut command = Command::new("nsenter");
     command

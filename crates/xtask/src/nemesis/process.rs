@@ -54,7 +54,8 @@ impl NemesisProcess {
             .map_err(|error| format!("cannot wait for {}: {error}", self.name))
     }
 
-    /// Restarts the process if it has ended, as systemd would do. Returns a message if the end was unexpected.
+    /// Restarts the process if it has ended, as systemd would do. Returns a message if the end was
+    /// unexpected.
     pub(super) fn restart_if_ended(&mut self) -> Result<Option<String>> {
         let Some(status) = self.poll()? else {
             return Ok(None);

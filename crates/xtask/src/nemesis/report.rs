@@ -3,7 +3,8 @@
 use super::fault::Fault;
 use super::history::{LoadHistory, Stall};
 
-/// Targets for the median and the longest stall after a fault. They apply only if `Fault::is_bounded`.
+/// Targets for the median and the longest stall after a fault. They apply only if
+/// `Fault::is_bounded`.
 const STALL_MEDIAN_MAX_US: u64 = 1_000_000;
 const STALL_MAX_US: u64 = 3_000_000;
 

@@ -36,7 +36,8 @@ impl Builds {
         Ok(Builds([old, new]))
     }
 
-    /// Moves the cluster to the other build, as the manual says. Masters are killed instead of stopped.
+    /// Moves the cluster to the other build, as the manual says. Masters are killed instead of
+    /// stopped.
     pub(super) fn switch(&mut self, machines: &mut Machines, random: &mut Rng) -> Result {
         self.0.swap(0, 1);
         let (program, build) = (&self.0[0], build_of(&self.0[0])?);
@@ -123,7 +124,8 @@ impl Acknowledged {
         Ok(Self { jobs, chunks })
     }
 
-    /// Kills all masters and restores the backup on one. Returns a message for each violated guarantee.
+    /// Kills all masters and restores the backup on one. Returns a message for each violated
+    /// guarantee.
     pub(super) fn restore(self, machines: &mut Machines, program: &Path) -> Result<Vec<String>> {
         let last_number = jobs(machines)?.into_keys().max().unwrap_or(0);
         machines.remove(&MASTERS)?;

@@ -1,4 +1,5 @@
-//! Checks that cores are pure: no input or output, clocks, random numbers, threads, or randomly ordered maps.
+//! Checks that cores are pure: no input or output, clocks, random numbers, threads, or randomly
+//! ordered maps.
 //!
 //! Otherwise the simulator could not replay a cluster from a seed.
 
@@ -59,7 +60,8 @@ pub(super) fn check_file(path: &str, text: &str, violations: &mut Violations) {
         .split("#[cfg(test)]\nmod tests {")
         .next()
         .unwrap_or_default();
-    // True inside a `use std::…;` statement, where a group such as `std::{fs, net}` splits up the full paths.
+    // True inside a `use std::…;` statement, where a group such as `std::{fs, net}` splits up the
+    // full paths.
     let mut imports_std = false;
     for (number, line) in (1..)
         .zip(code.lines().map(str::trim))

@@ -1,7 +1,8 @@
-//! Checks dependencies between the crates of the workspace, and that each package is used by its home crate only.
+//! Checks dependencies between the crates of the workspace, and that each package is used by its
+//! home crate only.
 //!
-//! The comment beside a package's version in the root manifest names its home crate, the only place to change if the
-//! package is replaced.
+//! The comment beside a package's version in the root manifest names its home crate, the only place
+//! to change if the package is replaced.
 
 use super::Violations;
 use std::collections::BTreeMap;
@@ -100,10 +101,12 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("xtask", &[]),
 ];
 
-/// The crate that may use any package, because it compares our crates with the packages that they use.
+/// The crate that may use any package, because it compares our crates with the packages that they
+/// use.
 const WITHOUT_HOMES: &str = "bench";
 
-/// Returns the home crate of each package: the first word of the comment beside its version, if that is a member.
+/// Returns the home crate of each package: the first word of the comment beside its version, if
+/// that is a member.
 pub(super) fn homes(workspace: &str, members: &[String]) -> BTreeMap<String, String> {
     let mut homes = BTreeMap::new();
     for (_, name, line) in dependencies(workspace) {

@@ -4,8 +4,8 @@ use super::Violations;
 
 /// Reports paths in backticks and link targets that do not exist.
 ///
-/// `exists` takes a path relative to the repository's root. Text in backticks counts as a path if it contains a slash
-/// or ends in `.md`, `.toml` or `.svg`.
+/// `exists` takes a path relative to the repository's root. Text in backticks counts as a path if
+/// it contains a slash or ends in `.md`, `.toml` or `.svg`.
 pub(super) fn check_paths(
     path: &str,
     text: &str,
@@ -44,8 +44,8 @@ fn is_path(quoted: &str) -> bool {
     is_plain && !quoted.starts_with(['/', '.', '-']) && (quoted.contains('/') || ends_like_file)
 }
 
-/// Reports crates that a document does not name. A crate counts as named if it appears between `open` and `close`, with
-/// or without a trailing slash.
+/// Reports crates that a document does not name. A crate counts as named if it appears between
+/// `open` and `close`, with or without a trailing slash.
 pub(super) fn check_members(
     path: &str,
     text: &str,

@@ -27,9 +27,10 @@ const EXAMPLES: &str = "Examples:
 
 /// Get workers from Slurm or Kubernetes whenever jobs wait
 ///
-/// Runs until Ctrl-C, with your rights in both systems. It submits allocations that each run one guest worker, and
-/// cancels pending ones that are no longer needed. It never ends a running one: a worker leaves by itself when it is idle.
-/// If this command is killed, start it again with the same options, and it goes on with its allocations.
+/// Runs until Ctrl-C, with your rights in both systems. It submits allocations that each run one
+/// guest worker, and cancels pending ones that are no longer needed. It never ends a running one: a
+/// worker leaves by itself when it is idle. If this command is killed, start it again with the same
+/// options, and it goes on with its allocations.
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub struct AllocCommand {
@@ -130,7 +131,8 @@ impl AllocCommand {
     }
 
     fn plan(&self, connection: &Connection) -> Result<AllocatorPlan, Failure> {
-        // The same options give the same name, so that a new process finds the allocations of an earlier one.
+        // The same options give the same name, so that a new process finds the allocations of an
+        // earlier one.
         let shape = (
             self.cpus,
             self.mem,
@@ -179,7 +181,8 @@ impl AllocCommand {
         plan.check().map(|()| plan).map_err(Failure::usage)
     }
 
-    /// The command line of a worker. It offers exactly what the plan promises, even in a larger allocation.
+    /// The command line of a worker. It offers exactly what the plan promises, even in a larger
+    /// allocation.
     fn worker_command(&self, templates: &Templates) -> Result<String, Failure> {
         let own = || {
             std::env::current_exe()

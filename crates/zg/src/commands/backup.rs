@@ -1,7 +1,7 @@
 //! `zg backup`, and the format of its file.
 //!
-//! The file begins with the masters' `Backup`. With `--files`, stored files follow, each as its hash, its length in 8
-//! bytes, and its content.
+//! The file begins with the masters' `Backup`. With `--files`, stored files follow, each as its
+//! hash, its length in 8 bytes, and its content.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -20,8 +20,9 @@ use wire::{ErrorCode, FileAddress, FileId};
 
 /// Write a backup of the cluster, while it runs
 ///
-/// It has all jobs, results, accounts and secrets, and the ledger. It also has the keys of the cluster, so whoever can read
-/// it controls the cluster. For daily backups, set backup_dir in the settings of a master.
+/// It has all jobs, results, accounts and secrets, and the ledger. It also has the keys of the
+/// cluster, so whoever can read it controls the cluster. For daily backups, set backup_dir in the
+/// settings of a master.
 #[derive(Args)]
 pub struct BackupCommand {
     /// File to write; only you can read it
@@ -122,7 +123,8 @@ fn state_of(backup: &Backup, path: &Path) -> Result<(State, SnapshotHeader), Fai
     })
 }
 
-/// Appends the files of a state. Returns their number, and the reason for each that still exists but cannot be read.
+/// Appends the files of a state. Returns their number, and the reason for each that still exists
+/// but cannot be read.
 fn copy_files(
     from: &mut Connection,
     state: &State,

@@ -1,8 +1,9 @@
 //! `zg dev`: runs a whole cluster on this machine.
 //!
-//! It creates the cluster directory, starts the programs of all roles from the directory of `zg`, and prints `ready:`
-//! when a job can run. A process that exits is reported and restarted. Ctrl-C or SIGTERM stops all processes, workers
-//! first. If `zg dev` itself is killed, the kernel kills them.
+//! It creates the cluster directory, starts the programs of all roles from the directory of `zg`,
+//! and prints `ready:` when a job can run. A process that exits is reported and restarted. Ctrl-C
+//! or SIGTERM stops all processes, workers first. If `zg dev` itself is killed, the kernel kills
+//! them.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -31,8 +32,8 @@ use crate::role;
 pub struct DevCommand {
     /// Fault tolerance of the cluster, from 1 to 3
     ///
-    /// 1: only workers may fail. 2: one of two load balancers may fail too. 3: one of three masters and one of two
-    /// storage nodes may fail too.
+    /// 1: only workers may fail. 2: one of two load balancers may fail too. 3: one of three masters
+    /// and one of two storage nodes may fail too.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=3))]
     phase: u8,
     /// Number of masters: 1, 3 or 5 [default: 1, or 3 in phase 3]
@@ -41,7 +42,8 @@ pub struct DevCommand {
     /// Number of workers
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=1000))]
     workers: u16,
-    /// CPUs that each worker offers, even if the machine has fewer [default: its share of the machine]
+    /// CPUs that each worker offers, even if the machine has fewer [default: its share of the
+    /// machine]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
     cpus: Option<u32>,
     /// Memory that each worker offers, such as 16G [default: its share of the machine]
@@ -68,7 +70,8 @@ pub struct DevCommand {
     no_gateway: bool,
     /// Add a user account, to try the cluster without operator rights
     ///
-    /// `zg dev` prints a cluster directory for the account; pass it to `zg --cluster`. The option can be repeated.
+    /// `zg dev` prints a cluster directory for the account; pass it to `zg --cluster`. The option
+    /// can be repeated.
     #[arg(long = "user", value_name = "NAME")]
     users: Vec<AccountId>,
 }
@@ -161,7 +164,8 @@ fn parse_masters(text: &str) -> Result<u16, String> {
     }
 }
 
-/// Fails if libzmq has no CURVE encryption. CURVE is missing if `zg` was built without the repository's cargo settings.
+/// Fails if libzmq has no CURVE encryption. CURVE is missing if `zg` was built without the
+/// repository's cargo settings.
 fn check_libzmq() -> Result<(), Failure> {
     let certificate = Certificate {
         public: ClientKey::default(),
@@ -241,7 +245,8 @@ fn announce(
     layout: &Layout,
     users: &[AccountId],
 ) -> Result<(), Failure> {
-    // The note lets other commands find this cluster by default. Without it, --cluster and ZG_CLUSTER still work.
+    // The note lets other commands find this cluster by default. Without it, --cluster and
+    // ZG_CLUSTER still work.
     if let Err(error) =
         cluster::note_running(&cluster::notes_dir(), std::process::id(), &layout.dir)
     {
@@ -324,7 +329,8 @@ fn supervise(
     }
 }
 
-/// Switches the masters of a cluster from another build to this one, as soon as all have it. Returns false until then.
+/// Switches the masters of a cluster from another build to this one, as soon as all have it.
+/// Returns false until then.
 fn runs_own_build(connection: &mut Connection) -> Result<bool, Failure> {
     let (Ok(status), Ok(nodes)) = (connection.status(), connection.nodes()) else {
         return Ok(false);

@@ -14,11 +14,12 @@ use wire::{AccountId, Duration, ErrorCode, Role};
 
 /// Invite machines to the cluster
 ///
-/// Writes ROLE.invitation. On each new machine, run: zg join ROLE.invitation. Only operators can invite nodes
-/// that serve all users. A worker invited by another user runs only that user's jobs.
+/// Writes ROLE.invitation. On each new machine, run: zg join ROLE.invitation. Only operators can
+/// invite nodes that serve all users. A worker invited by another user runs only that user's jobs.
 #[derive(Args)]
 pub struct InviteCommand {
-    /// What to invite. A server runs a master, a load balancer, a storage node and a gateway; an operator is a person
+    /// What to invite. A server runs a master, a load balancer, a storage node and a gateway; an
+    /// operator is a person
     #[arg(value_parser = ["worker", "server", "operator", "master", "loadbalancer", "storage", "gateway"])]
     role: String,
     /// Number of times that the file can be used; each start of a guest worker uses it once
@@ -27,7 +28,8 @@ pub struct InviteCommand {
     /// How long the invitation is valid
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms, default_value = "7d")]
     valid: u64,
-    /// For operators: the account that owns the invited workers [default: the cluster, whose workers serve everybody]
+    /// For operators: the account that owns the invited workers [default: the cluster, whose
+    /// workers serve everybody]
     #[arg(long, value_name = "ACCOUNT")]
     owner: Option<AccountId>,
     /// File to write; - = standard output [default: ROLE.invitation]

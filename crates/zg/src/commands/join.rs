@@ -22,10 +22,12 @@ use super::server::run::prepare_server;
 
 /// Add this machine to a cluster, and run its server or worker
 ///
-/// The first start registers keys and writes settings. Later starts with the same directory find them there.
+/// The first start registers keys and writes settings. Later starts with the same directory find
+/// them there.
 #[derive(Args)]
 pub struct JoinCommand {
-    /// Invitation file written by `zg invite`; - reads standard input [default: the text in $ZG_JOIN]
+    /// Invitation file written by `zg invite`; - reads standard input [default: the text in
+    /// $ZG_JOIN]
     #[arg(value_name = "FILE", required = std::env::var_os(JOIN_VARIABLE).is_none())]
     invitation: Option<PathBuf>,
     #[command(flatten)]

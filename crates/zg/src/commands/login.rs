@@ -17,8 +17,8 @@ use super::ledger::contracts::signing_account::register_person;
 
 /// Accept an invitation, and use this cluster from now on
 ///
-/// Registers a new key and writes it below ~/.config/ziggurat, or to the directory in --cluster. To switch between
-/// clusters: zg cluster use
+/// Registers a new key and writes it below ~/.config/ziggurat, or to the directory in --cluster. To
+/// switch between clusters: zg cluster use
 #[derive(Args)]
 pub struct LoginCommand {
     /// Invitation file written by `zg user add`; - reads standard input
@@ -49,7 +49,8 @@ fn parse_cluster_name(text: &str) -> Result<String, String> {
     }
 }
 
-/// Accepts an invitation, and uses its cluster from now on. `name` is that of the cluster on this machine.
+/// Accepts an invitation, and uses its cluster from now on. `name` is that of the cluster on this
+/// machine.
 pub fn log_in(
     context: &Context,
     invitation: &node::Invitation,

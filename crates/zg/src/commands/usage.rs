@@ -18,8 +18,9 @@ use crate::ui::words::{one_of, paragraphs};
 
 /// Show what jobs have held and used, and what it has cost
 ///
-/// A run holds its CPUs, memory and GPUs from its start to its end, whatever its outcome. Operators see everything.
-/// Others see their own jobs, the projects that they own, and the work on their own nodes.
+/// A run holds its CPUs, memory and GPUs from its start to its end, whatever its outcome. Operators
+/// see everything. Others see their own jobs, the projects that they own, and the work on their own
+/// nodes.
 #[derive(Args)]
 pub struct UsageCommand {
     /// Only the jobs of this account or project

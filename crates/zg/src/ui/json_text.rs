@@ -46,8 +46,8 @@ fn indented(value: &Value, margin: &str) -> String {
     members.iter().map(member).collect()
 }
 
-/// Formats objects as a table. A column is the name or path of a member, such as `reputation/score`; a leading '>'
-/// right-aligns it. An `epoch` is shown as a time.
+/// Formats objects as a table. A column is the name or path of a member, such as
+/// `reputation/score`; a leading '>' right-aligns it. An `epoch` is shown as a time.
 pub fn table(output: &Output, columns: &[&str], rows: &[Value]) -> String {
     let headers: Vec<String> = columns.iter().map(|column| header(column)).collect();
     let headers: Vec<&str> = headers.iter().map(String::as_str).collect();

@@ -8,8 +8,8 @@ use client::escape::printable;
 /// A line longer than this is written in parts, without waiting for its end.
 const LINE_SIZE_MAX: usize = 64 << 10;
 
-/// Labels one stream of a chunk. Output arrives in pieces; a line is written when it is complete, so that the lines of
-/// several streams do not mix on a terminal.
+/// Labels one stream of a chunk. Output arrives in pieces; a line is written when it is complete,
+/// so that the lines of several streams do not mix on a terminal.
 #[derive(Clone, Default)]
 pub struct LineLabel {
     /// Text before each line. Empty = the output is passed on unchanged.

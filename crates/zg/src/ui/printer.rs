@@ -1,7 +1,7 @@
 //! Printing the output of a job's chunks while the job runs, for `zg run` and `zg submit --follow`.
 //!
-//! The output of a job with a single chunk is printed as it is written. If there are several, the output of each is
-//! printed when that chunk ends.
+//! The output of a job with a single chunk is printed as it is written. If there are several, the
+//! output of each is printed when that chunk ends.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -51,7 +51,8 @@ pub struct Printer<'a> {
     array: ArraySpec,
     pub chunk_count: u32,
     unprinted: ChunkSet,
-    /// For a job with a single chunk: the read position and the line label of standard output and of standard error.
+    /// For a job with a single chunk: the read position and the line label of standard output and
+    /// of standard error.
     live: Option<[(OutputCursor, LineLabel); 2]>,
     output: &'a Output,
     pub table: LoadedTable,
@@ -71,7 +72,8 @@ pub struct Printer<'a> {
     pub reason: Option<String>,
     /// Number of printed chunks that failed, or were canceled or aborted.
     pub unfinished: u32,
-    /// The exit code of `zg`. For a single chunk, the chunk's exit code; otherwise 1 if any chunk did not finish.
+    /// The exit code of `zg`. For a single chunk, the chunk's exit code; otherwise 1 if any chunk
+    /// did not finish.
     pub exit: u8,
 }
 
@@ -113,12 +115,14 @@ impl<'a> Printer<'a> {
         self.print_while(|_| true)
     }
 
-    /// Like `print_all`, but calls `goes_on` every few seconds, and returns early if it returns false.
+    /// Like `print_all`, but calls `goes_on` every few seconds, and returns early if it returns
+    /// false.
     pub fn print_while(
         &mut self,
         mut goes_on: impl FnMut(&mut Connection) -> bool,
     ) -> Result<(), ReadError> {
-        // If its dependencies have already ended, a job can end in the same log entry that accepts it.
+        // If its dependencies have already ended, a job can end in the same log entry that accepts
+        // it.
         let mut after = self.submitted.index - 1;
         let mut checked_at = self.connection.clock().now();
         let mut explain_at = Some(checked_at + wait::UNEXPLAINED_MAX);
@@ -171,8 +175,8 @@ impl<'a> Printer<'a> {
         Ok(())
     }
 
-    /// Prints the new output of a job's single chunk. While it runs, only a part of each stream is read at once, so
-    /// that neither delays the other.
+    /// Prints the new output of a job's single chunk. While it runs, only a part of each stream is
+    /// read at once, so that neither delays the other.
     fn print_live(&mut self, has_ended: bool) -> Result<(), ReadError> {
         let number = self.array.number(0);
         let begin = |stream| {
@@ -214,7 +218,8 @@ impl<'a> Printer<'a> {
             .job_by_id(self.submitted.job)?
             .counts
             .ended();
-        // Compare the counts first: usually no event was missed, and listing all chunks is expensive.
+        // Compare the counts first: usually no event was missed, and listing all chunks is
+        // expensive.
         if ended + self.unprinted.len() - self.held.len() > u64::from(self.chunk_count) {
             self.print_ended(&[ChunkRange::new(0, self.chunk_count)])?;
         }
@@ -393,8 +398,8 @@ impl Write for LineEnd<'_> {
     }
 }
 
-/// Cancels the jobs of submission `number` if the user pressed Ctrl-C or closed the output. After any other error, they
-/// keep running.
+/// Cancels the jobs of submission `number` if the user pressed Ctrl-C or closed the output. After
+/// any other error, they keep running.
 pub fn stop(connection: &mut Connection, error: ReadError, number: u64, jobs: &[JobId]) -> Failure {
     let failure = match error {
         ReadError::Client(error) if !matches!(error, ClientError::Interrupted) => {
@@ -405,7 +410,8 @@ pub fn stop(connection: &mut Connection, error: ReadError, number: u64, jobs: &[
 
     connection.ignore_signals();
     connection.timeout = CANCEL_TIMEOUT;
-    // Cancel the last job first. Otherwise, canceling a job could start one that waits for it to end.
+    // Cancel the last job first. Otherwise, canceling a job could start one that waits for it to
+    // end.
     let ranges: Vec<_> = jobs
         .iter()
         .rev()
@@ -450,7 +456,8 @@ fn could_not_start(chunk: &ChunkRecord, exit_code: u8) -> bool {
         .is_some_and(|result| result.exit_code == Some(exit_code) && result.duration_us == 0)
 }
 
-/// Why a chunk did not finish. `None` if it finished, or if the program itself failed and could print its own error.
+/// Why a chunk did not finish. `None` if it finished, or if the program itself failed and could
+/// print its own error.
 fn failure_reason(chunk: &ChunkRecord) -> Option<String> {
     match chunk.state {
         ChunkState::Canceled | ChunkState::Aborted => return Some(format!("was {}", chunk.state)),

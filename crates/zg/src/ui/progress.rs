@@ -1,5 +1,6 @@
-//! Shows what a job is doing, for `zg run`, `zg job wait` and `zg top`: a bar while it runs, its first failure at once,
-//! and a summary at its end. The bar and the summary appear only on a terminal, because a script may read the streams.
+//! Shows what a job is doing, for `zg run`, `zg job wait` and `zg top`: a bar while it runs, its
+//! first failure at once, and a summary at its end. The bar and the summary appear only on a
+//! terminal, because a script may read the streams.
 
 use std::io;
 use std::path::Path;
@@ -167,7 +168,8 @@ impl JobSummary {
             && result.bundle.is_some_and(|bundle| bundle.has_outputs());
     }
 
-    /// Prints the summary of a job that has ended. `fetched` is the directory to which its results are copied.
+    /// Prints the summary of a job that has ended. `fetched` is the directory to which its results
+    /// are copied.
     pub fn print(
         &self,
         output: &Output,

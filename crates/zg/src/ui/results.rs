@@ -19,7 +19,8 @@ pub struct Selection {
     /// Results, e.g. 36, 36.1, 36.1-3, 36.1/log.txt or '36/*.bam'
     #[arg(value_parser = results_parser())]
     pub results: ResultSelector,
-    /// Use the files of this attempt of a chunk [default: the chunk's result, or else its last attempt]
+    /// Use the files of this attempt of a chunk [default: the chunk's result, or else its last
+    /// attempt]
     #[arg(long, value_name = "N")]
     pub attempt: Option<u32>,
 }

@@ -81,7 +81,8 @@ fn show_first_failure(
     Ok(())
 }
 
-/// Prints the summary of a job that has ended, on a terminal. `fetched` is the directory that has its results.
+/// Prints the summary of a job that has ended, on a terminal. `fetched` is the directory that has
+/// its results.
 pub fn summarize(
     connection: &mut Connection,
     output: &Output,
@@ -215,8 +216,8 @@ fn summary(record: &JobRecord) -> String {
     )
 }
 
-/// Rewinds `cursor` and prints a note, because the chunk's output no longer matches the printed text. `rerun` is the
-/// new attempt, if the chunk was restarted.
+/// Rewinds `cursor` and prints a note, because the chunk's output no longer matches the printed
+/// text. `rerun` is the new attempt, if the chunk was restarted.
 pub fn restart_output(cursor: &mut OutputCursor, chunk: u64, rerun: Option<u32>) {
     eprint(&match rerun {
         Some(attempt) => format!(
@@ -229,8 +230,8 @@ pub fn restart_output(cursor: &mut OutputCursor, chunk: u64, rerun: Option<u32>)
     cursor.restart();
 }
 
-/// Waits for transfers, and fails with the reason if one of their chunks does. A chunk of a put is aborted if it has no
-/// result to write, which its own job reports.
+/// Waits for transfers, and fails with the reason if one of their chunks does. A chunk of a put is
+/// aborted if it has no result to write, which its own job reports.
 pub fn wait_for_transfers(
     connection: &mut Connection,
     output: &Output,
@@ -262,7 +263,8 @@ fn failure_of(connection: &mut Connection, job: &JobRecord) -> Result<Failure, F
     Ok(Failure::new(ErrorCode::ChunksFailed, format!("{name} has failed: {why}")).hint(hint))
 }
 
-/// Prints a note if chunks were reused: their programs have not run, which no user should have to guess.
+/// Prints a note if chunks were reused: their programs have not run, which no user should have to
+/// guess.
 pub fn note_reuse(output: &Output, job: &JobRecord) {
     if let Some(reused) = job.reused.filter(|count| *count > 0) {
         let total = job.counts.total();

@@ -105,7 +105,8 @@ impl Core {
         }
     }
 
-    /// Refuses a job of which a single chunk exceeds what its account may hold. It would wait forever.
+    /// Refuses a job of which a single chunk exceeds what its account may hold. It would wait
+    /// forever.
     fn check_gpu_and_cpu_limits(&self, demand: JobDemand<'_>) -> Result<(), ErrorReply> {
         let owner = demand.owner;
         let need = demand.shape.resources();
@@ -146,8 +147,8 @@ impl Core {
         )
     }
 
-    /// Looks at one worker of each kind, and at those that the job names. Others are needed only if that one is excluded
-    /// or ends too early.
+    /// Looks at one worker of each kind, and at those that the job names. Others are needed only if
+    /// that one is excluded or ends too early.
     fn refusal_among(
         &self,
         counts: impl Fn(NodeId) -> bool,

@@ -143,8 +143,8 @@ impl Core {
 
         let grace = self.config.timings.grace_ms;
         let leading_since = self.leading_since.expect("only a leader checks requests");
-        // The worker must be silent towards this master too. Otherwise a load balancer that is cut off from the workers
-        // would make all running jobs fail.
+        // The worker must be silent towards this master too. Otherwise a load balancer that is cut
+        // off from the workers would make all running jobs fail.
         let contact = self
             .presence
             .last_contact(worker)

@@ -112,7 +112,8 @@ impl<'a> LogRequest<'a> {
     }
 }
 
-/// Decodes a message whose fixed part uses no unknown fields. A newer sender leaves them zero until it needs them.
+/// Decodes a message whose fixed part uses no unknown fields. A newer sender leaves them zero until
+/// it needs them.
 fn decode_known(frame: &[u8]) -> Result<ToMaster<'_>, DecodeError> {
     let message = ToMaster::decode(frame)?;
     let unknown = frame
@@ -234,8 +235,8 @@ impl<'a> Submit<'a> {
         })
     }
 
-    /// Hash of everything that describes the job. It excludes the sender and the request number, so a repeated request
-    /// has the same hash.
+    /// Hash of everything that describes the job. It excludes the sender and the request number, so
+    /// a repeated request has the same hash.
     pub fn hash(frame: &[u8]) -> Hash {
         let mut hasher = content::Hasher::default();
         if let Ok(ToMaster::SubmitJob(fixed, body)) = ToMaster::decode(frame) {

@@ -115,7 +115,8 @@ pub struct RunningRange {
 #[derive(Clone, PartialEq, Debug)]
 pub struct ResultBatch {
     pub job: JobId,
-    /// `Succeeded`, `Failed` or `Canceled`, or `WritingBack` for the saved output of programs that still run.
+    /// `Succeeded`, `Failed` or `Canceled`, or `WritingBack` for the saved output of programs that
+    /// still run.
     pub state: StatusState,
     pub worker: NodeId,
     pub boot: BootNonce,

@@ -109,7 +109,8 @@ impl Core {
     }
 }
 
-/// Lists a job's remains. The key holds the chunk in its upper 32 bits and the attempt in its lower 32 bits.
+/// Lists a job's remains. The key holds the chunk in its upper 32 bits and the attempt in its lower
+/// 32 bits.
 pub(super) fn remains(job: &AcceptedJob, list: &ListRemains) -> Page<ChunkRecord> {
     let key_of = |chunk: u32, attempt: u32| u64::from(chunk) << 32 | u64::from(attempt);
     let start = list

@@ -1,8 +1,9 @@
 //! How many more workers the waiting jobs need from an allocator.
 //!
-//! Only chunks that could start on a new worker count: not those that are held, wait for other jobs, or exceed a limit.
-//! A worker is not worth an allocation for less than a minute of work, so short chunks count as fractions, and those
-//! that the running workers will start within that minute do not count.
+//! Only chunks that could start on a new worker count: not those that are held, wait for other
+//! jobs, or exceed a limit. A worker is not worth an allocation for less than a minute of work, so
+//! short chunks count as fractions, and those that the running workers will start within that
+//! minute do not count.
 
 use std::collections::BTreeMap;
 
@@ -219,7 +220,8 @@ impl Core {
         )
     }
 
-    /// Number of further chunks with this need that the account's limits and the cluster's pools allow.
+    /// Number of further chunks with this need that the account's limits and the cluster's pools
+    /// allow.
     fn count_within_quotas(
         &self,
         account: AccountId,

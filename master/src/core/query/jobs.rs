@@ -115,7 +115,8 @@ impl Core {
     pub(super) fn job_record(&self, job: &AcceptedJob) -> JobRecord {
         let counts = self.counts(job);
         let runs = self.presence.runs_of(job, job.range());
-        // The log records the start time with the first result. Until then, take it from heartbeats.
+        // The log records the start time with the first result. Until then, take it from
+        // heartbeats.
         let started_at = job
             .started_at
             .or_else(|| runs.values().map(|run| run.started_at).min());
@@ -182,8 +183,8 @@ impl Core {
     /// Number of chunks in each state, including running ones.
     pub(super) fn counts(&self, job: &AcceptedJob) -> ChunkCounts {
         let mut counts = job.counts();
-        // Heartbeats may be slightly stale. If a reported chunk has ended, assume that the next one runs, unless that
-        // one waits for another job.
+        // Heartbeats may be slightly stale. If a reported chunk has ended, assume that the next one
+        // runs, unless that one waits for another job.
         let running = |job| self.presence.running_count(job);
         let copies = job.copies.iter().copied();
         let reported = copies.chain([job.job]).map(running).max().unwrap_or(0);

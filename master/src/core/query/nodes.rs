@@ -17,8 +17,8 @@ impl Core {
     pub(super) fn nodes(&self, asker: Asker, paging: Paging) -> Page<NodeRecord> {
         let records = self.state.nodes.values().map(|record| {
             let mut record = self.with_bulk_token(asker.node, self.node_record(record, asker.now));
-            // Accounts get only TCP addresses. Over a local socket or with a bulk token, the storage node could not
-            // identify the account.
+            // Accounts get only TCP addresses. Over a local socket or with a bulk token, the
+            // storage node could not identify the account.
             if matches!(asker.by, Caller::Account(_)) && !record.bulk_endpoint.starts_with("tcp://")
             {
                 record.bulk_endpoint.clear();
@@ -28,7 +28,8 @@ impl Core {
         by_position(records, paging)
     }
 
-    /// Adds the token that admits `reader` to the bulk socket, if the record is that of a storage node.
+    /// Adds the token that admits `reader` to the bulk socket, if the record is that of a storage
+    /// node.
     pub(in crate::core) fn with_bulk_token(
         &self,
         reader: NodeId,

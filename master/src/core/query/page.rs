@@ -17,8 +17,8 @@ pub(super) fn limit_of(paging: Paging) -> u32 {
         .clamp(1, PAGE_ITEMS_MAX)
 }
 
-/// Takes items until the page is full; the first always fits. Each item is paired with the key that requests a page
-/// starting at that item.
+/// Takes items until the page is full; the first always fits. Each item is paired with the key that
+/// requests a page starting at that item.
 pub(super) fn page_of<T: for<'a> Record<'a>>(
     items: impl Iterator<Item = (u64, T)>,
     paging: Paging,
@@ -40,7 +40,8 @@ pub(super) fn page_of<T: for<'a> Record<'a>>(
     page
 }
 
-/// A page whose keys are positions. If the list changes between two pages, an item may be missing or repeated.
+/// A page whose keys are positions. If the list changes between two pages, an item may be missing
+/// or repeated.
 pub(super) fn by_position<T: for<'a> Record<'a>>(
     items: impl Iterator<Item = T>,
     paging: Paging,
@@ -49,7 +50,8 @@ pub(super) fn by_position<T: for<'a> Record<'a>>(
     page_of((0..).zip(items).skip(skipped), paging)
 }
 
-/// Pairs each item with its predecessor's number, which is the key that requests a page starting at the item.
+/// Pairs each item with its predecessor's number, which is the key that requests a page starting at
+/// the item.
 pub(super) fn after_previous<T>(
     items: impl Iterator<Item = (u64, T)>,
     paging: Paging,
@@ -59,7 +61,8 @@ pub(super) fn after_previous<T>(
     })
 }
 
-/// The items with numbers above the page's key. With `is_newest_first`, those below it, in descending order.
+/// The items with numbers above the page's key. With `is_newest_first`, those below it, in
+/// descending order.
 pub(super) fn numbered<T>(
     by_number: &BTreeMap<u64, T>,
     is_newest_first: bool,

@@ -1,6 +1,7 @@
 //! Finds the job or graph that a query names.
 //!
-//! This is the only place that reads a word such as `36`, `last` or `train` as a job, for every verb and every client.
+//! This is the only place that reads a word such as `36`, `last` or `train` as a job, for every
+//! verb and every client.
 
 use std::cmp::Reverse;
 
@@ -16,7 +17,8 @@ use super::super::state::{AcceptedJob, Caller, JobGraph, JobSettings};
 
 /// Shortest prefix of a uuid that selects a job.
 const PREFIX_DIGITS_MIN: usize = 4;
-/// The same for a prefix that looks like a number. A mistyped number must not match a uuid by chance.
+/// The same for a prefix that looks like a number. A mistyped number must not match a uuid by
+/// chance.
 const NUMERIC_PREFIX_DIGITS_MIN: usize = 8;
 /// Number of jobs that an error lists.
 const LISTED_MAX: usize = 10;
@@ -120,7 +122,8 @@ impl Core {
             })
     }
 
-    /// The caller's last submission. If that was a graph, the whole graph. Transfers only serve other jobs.
+    /// The caller's last submission. If that was a graph, the whole graph. Transfers only serve
+    /// other jobs.
     fn last(&self, by: Caller) -> Option<JobOrGraph<'_>> {
         let is_transfer = |found: &JobOrGraph<'_>| matches!(found, JobOrGraph::Job(job) if job.settings.is_transfer());
         let newest = self.submitted(by).find(|found| !is_transfer(found))?;
@@ -153,7 +156,8 @@ impl Core {
             if job.counts().finished > 0 {
                 found.push((Reverse((has_name, has_command)), job));
             }
-            // Its owner has declared the older results stale, also those that it has failed to replace.
+            // Its owner has declared the older results stale, also those that it has failed to
+            // replace.
             if cache.is_refresh() {
                 break;
             }

@@ -1,4 +1,5 @@
-//! What running chunks hold and use, according to the heartbeats of their workers, and what the meter has counted.
+//! What running chunks hold and use, according to the heartbeats of their workers, and what the
+//! meter has counted.
 
 use std::collections::BTreeMap;
 

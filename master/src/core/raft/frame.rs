@@ -1,14 +1,15 @@
 //! Encoding of raft-rs messages as frames. Protobuf from the network is never parsed.
 //!
-//! The sender is the node named in the frame's header. The endpoint has already checked it against the connection's
-//! key.
+//! The sender is the node named in the frame's header. The endpoint has already checked it against
+//! the connection's key.
 
 use raft::eraftpb::{Entry, EntryType, Message as Step, MessageType};
 use wire::{
     BootNonce, DecodeError, FixedPart, Hash, NodeId, RaftMessage, Reader, U64, WallTime, Writer,
 };
 
-/// The message types that masters exchange. A frame identifies the type by its position in this array.
+/// The message types that masters exchange. A frame identifies the type by its position in this
+/// array.
 const STEPS: [MessageType; 10] = [
     MessageType::MsgAppend,
     MessageType::MsgAppendResponse,

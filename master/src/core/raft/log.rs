@@ -24,8 +24,8 @@ pub struct Log {
     is_disk_behind: bool,
 }
 
-/// Reports that the entries on a disk are incomplete. A master must not start from them: it could have lost
-/// acknowledged entries.
+/// Reports that the entries on a disk are incomplete. A master must not start from them: it could
+/// have lost acknowledged entries.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LogError {
     #[error("log entries are missing: entry {found} follows entry {before}")]
@@ -45,9 +45,9 @@ impl Log {
         mut hard_state: HardState,
     ) -> Result<Self, LogError> {
         let (index, term) = snapshot;
-        // The disk may still have entries from before the snapshot, because the log is cut after the snapshot is
-        // durable. If the entry at the snapshot's index has another term, the snapshot replaces the whole log: later
-        // entries were never committed.
+        // The disk may still have entries from before the snapshot, because the log is cut after
+        // the snapshot is durable. If the entry at the snapshot's index has another term, the
+        // snapshot replaces the whole log: later entries were never committed.
         let is_replaced = entries
             .iter()
             .any(|entry| entry.index == index && entry.term != term);
@@ -73,8 +73,8 @@ impl Log {
             });
         }
 
-        // The commit index on disk may be stale, because it is only written along with other data. Everything in the
-        // snapshot was committed.
+        // The commit index on disk may be stale, because it is only written along with other data.
+        // Everything in the snapshot was committed.
         hard_state.commit = hard_state.commit.max(index);
         hard_state.term = hard_state.term.max(term);
         let size = newer.iter().map(|entry| entry.data.len()).sum();
@@ -102,8 +102,8 @@ impl Log {
         self.size
     }
 
-    /// Returns the index up to which entries can be deleted while keeping a tail that ends at `index`. The tail has at
-    /// most `entries_max` entries and `bytes_max` bytes.
+    /// Returns the index up to which entries can be deleted while keeping a tail that ends at
+    /// `index`. The tail has at most `entries_max` entries and `bytes_max` bytes.
     pub fn all_but_last(&self, index: u64, entries_max: u64, bytes_max: usize) -> u64 {
         let mut first = index;
         let mut bytes = 0;

@@ -1,8 +1,8 @@
 //! Who may do what. Every message passes `admit`.
 //!
-//! Requests that change the log also pass `check`: when the leader receives them, and again when they are applied,
-//! against the accounts and owners at that moment. A job or file that an account may not see is reported as
-//! nonexistent.
+//! Requests that change the log also pass `check`: when the leader receives them, and again when
+//! they are applied, against the accounts and owners at that moment. A job or file that an account
+//! may not see is reported as nonexistent.
 
 use ledger::{Kind, Name, SignedCommand};
 use wire::job::JobPayment;
@@ -21,7 +21,8 @@ use super::{AcceptedJob, Caller, RequestOutcome, State, gateway_account};
 #[derive(Clone, Copy, Debug)]
 pub struct MessageSender {
     pub by: Caller,
-    /// The role of its key. `None` = it uses a local socket, which only those who can read the keys can open.
+    /// The role of its key. `None` = it uses a local socket, which only those who can read the keys
+    /// can open.
     pub role: Option<Role>,
     /// The limit of its access token.
     pub scope: Scope,
@@ -34,7 +35,8 @@ impl MessageSender {
     }
 }
 
-/// Refuses a message that its sender may not send. Those that change the log must also pass `check`.
+/// Refuses a message that its sender may not send. Those that change the log must also pass
+/// `check`.
 pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Result<(), String> {
     let MessageSender { by, role, .. } = sender;
     // The holder of an invitation joins with this message, and `check` refuses its other uses.
@@ -510,13 +512,14 @@ fn refusal(by: Caller) -> Option<&'static str> {
     }
 }
 
-/// True if the caller may see the command and results of a job, because it owns the job or the job is shared with it.
+/// True if the caller may see the command and results of a job, because it owns the job or the job
+/// is shared with it.
 pub fn may_see(by: Caller, job: &AcceptedJob) -> bool {
     owns(by, job) || matches!(by, Caller::Account(account) if job.is_shared_with(account))
 }
 
-/// True if the caller owns the job or is an operator. Only then may it see the job's environment and run commands next
-/// to its chunks.
+/// True if the caller owns the job or is an operator. Only then may it see the job's environment
+/// and run commands next to its chunks.
 pub fn owns(by: Caller, job: &AcceptedJob) -> bool {
     match by {
         Caller::Operator => true,
@@ -604,8 +607,8 @@ fn check_submit(
         return Err(RequestOutcome::not_allowed(detail));
     }
 
-    // Input files are not checked here but where missing files are detected, so that forbidden and missing files give
-    // the same error.
+    // Input files are not checked here but where missing files are detected, so that forbidden and
+    // missing files give the same error.
     let may_use = |job: &JobId| {
         state
             .jobs

@@ -1,4 +1,5 @@
-//! Applies the administrative changes that arrive as `change_access`. Who may make them is decided in `access`.
+//! Applies the administrative changes that arrive as `change_access`. Who may make them is decided
+//! in `access`.
 
 use ::ledger::Name;
 use wire::change::{AccessChange, NewInvitation, NewToken};

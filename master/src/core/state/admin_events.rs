@@ -1,8 +1,9 @@
-//! The administrative events that `zg events` shows: who changed masters, nodes and access, and when.
+//! The administrative events that `zg events` shows: who changed masters, nodes and access, and
+//! when.
 //!
-//! Each account has its own list, and no event is dropped while it is recent, so nobody can push an event out by
-//! causing others. Refused requests never enter the log, so each leader keeps its own list of the requests that it
-//! refused.
+//! Each account has its own list, and no event is dropped while it is recent, so nobody can push an
+//! event out by causing others. Refused requests never enter the log, so each leader keeps its own
+//! list of the requests that it refused.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +24,8 @@ pub const EVENT_DAYS: u64 = 30;
 /// An account with so many recent events can only revoke keys.
 pub const RECENT_EVENTS_MAX: usize = 10_000;
 
-/// Guest workers come and go all day. These events are recorded at most once in `ROUTINE_INTERVAL_US`, so that they
-/// never reach `RECENT_EVENTS_MAX`.
+/// Guest workers come and go all day. These events are recorded at most once in
+/// `ROUTINE_INTERVAL_US`, so that they never reach `RECENT_EVENTS_MAX`.
 const GUESTS_INVITED: &str = "invite guest workers for allocations";
 const GUESTS_JOINED: &str = "register keys for guest workers";
 const GUESTS_UNINVITED: &str = "revoke unused invitations of allocations";
@@ -39,8 +40,8 @@ fn is_recent(event: &EventRecord, now: WallTime) -> bool {
 }
 
 impl AdminEvents {
-    /// Adds an event. One that cannot be prevented, such as a refusal, is left out if its account is far beyond the
-    /// limit.
+    /// Adds an event. One that cannot be prevented, such as a refusal, is left out if its account
+    /// is far beyond the limit.
     pub fn push(&mut self, at: WallTime, account: AccountId, text: String) {
         let events = self.0.entry(account).or_default();
         let surplus = (events.len() + 1).saturating_sub(EVENTS_KEPT);

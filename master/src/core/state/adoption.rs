@@ -1,8 +1,10 @@
-//! Lets a new job take over the results of an earlier one, so that only the other chunks have to run.
+//! Lets a new job take over the results of an earlier one, so that only the other chunks have to
+//! run.
 //!
-//! The client supplies the records, because the older ones are on storage, where a master cannot read them while it
-//! applies an entry. It gains nothing by lying: both jobs are its own, the chunks must have finished, their files must
-//! belong to the earlier job, and adopted results are not paid for.
+//! The client supplies the records, because the older ones are on storage, where a master cannot
+//! read them while it applies an entry. It gains nothing by lying: both jobs are its own, the
+//! chunks must have finished, their files must belong to the earlier job, and adopted results are
+//! not paid for.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,10 @@
-//! Builds a job's segments (files with the records of ended chunks), and replaces the records in memory with references
-//! to these files. The definition of an ended job moves to a file in the same way.
+//! Builds a job's segments (files with the records of ended chunks), and replaces the records in
+//! memory with references to these files. The definition of an ended job moves to a file in the
+//! same way.
 //!
-//! The record of an ended chunk never changes, so it can move to a file. The leader chooses which neighbouring chunks
-//! form a segment. Each master compares the file's hash with the segment that its own state produces.
+//! The record of an ended chunk never changes, so it can move to a file. The leader chooses which
+//! neighbouring chunks form a segment. Each master compares the file's hash with the segment that
+//! its own state produces.
 
 use wire::limit::SEGMENT_CHUNKS_MAX;
 use wire::record::ChunkRecord;
@@ -18,7 +20,8 @@ use super::tries::Tries;
 use super::{Changed, RequestOutcome, State};
 
 impl AcceptedJob {
-    /// The segment of these chunks, which must all have ended and not be archived. Otherwise `Err` contains the reason.
+    /// The segment of these chunks, which must all have ended and not be archived. Otherwise `Err`
+    /// contains the reason.
     pub fn segment(&self, range: ChunkRange) -> Result<Segment, String> {
         let number = self.number;
         if range.count == 0
@@ -113,7 +116,8 @@ impl AcceptedJob {
         self.segments.insert(range, file);
     }
 
-    /// The first chunk from `from` on that has a result, a canceled run, or a second attempt in memory.
+    /// The first chunk from `from` on that has a result, a canceled run, or a second attempt in
+    /// memory.
     pub fn next_kept(&self, from: u32) -> Option<u32> {
         let lost = self.lost.iter_from(from).next();
         let next = [
@@ -125,9 +129,9 @@ impl AcceptedJob {
         next.into_iter().flatten().min()
     }
 
-    /// Approximate memory of the records in bytes. This counts only memory that archiving can free; anything else could
-    /// block new results forever. So it excludes attempt counters, which open chunks have too, and copies that have not
-    /// been compared yet.
+    /// Approximate memory of the records in bytes. This counts only memory that archiving can free;
+    /// anything else could block new results forever. So it excludes attempt counters, which open
+    /// chunks have too, and copies that have not been compared yet.
     pub fn record_bytes(&self) -> u64 {
         if self.is_hidden {
             0
@@ -147,8 +151,8 @@ impl AcceptedJob {
     }
 }
 
-/// The result of a chunk that failed because its workers were lost. It is made up here, because no attempt reported a
-/// result.
+/// The result of a chunk that failed because its workers were lost. It is made up here, because no
+/// attempt reported a result.
 const WORKER_LOST: ChunkResult = ChunkResult {
     started_at: None,
     duration_us: 0,
@@ -164,7 +168,8 @@ const WORKER_LOST: ChunkResult = ChunkResult {
 };
 
 impl State {
-    /// Replaces the records of a segment with a reference to the stored file, if its content matches this state.
+    /// Replaces the records of a segment with a reference to the stored file, if its content
+    /// matches this state.
     pub(super) fn archive(&mut self, archived: &ArchivedSegment) -> Changed {
         let ArchivedSegment {
             job: id,
@@ -196,7 +201,8 @@ impl State {
         Ok(1)
     }
 
-    /// Replaces the definition of an ended job with a reference to the stored file, if the file's content matches.
+    /// Replaces the definition of an ended job with a reference to the stored file, if the file's
+    /// content matches.
     pub(super) fn archive_definition(&mut self, archived: &ArchivedDefinition) -> Changed {
         let ArchivedDefinition { job: id, ref file } = *archived;
         let job = self

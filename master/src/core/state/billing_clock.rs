@@ -11,8 +11,8 @@ pub struct BillingClock {
 }
 
 impl BillingClock {
-    /// An entry whose stamp is older than an earlier one by so much shows that the clocks were set back, in
-    /// microseconds.
+    /// An entry whose stamp is older than an earlier one by so much shows that the clocks were set
+    /// back, in microseconds.
     pub const STALL_MIN_US: u64 = 1_000_000;
 
     /// The longest time that may have passed since `stamp`, in microseconds.
@@ -20,7 +20,8 @@ impl BillingClock {
         if stamp <= self.stalled_at {
             return u64::MAX;
         }
-        // A shorter stall is not recorded. It happens when the clock of a new leader is a little behind.
+        // A shorter stall is not recorded. It happens when the clock of a new leader is a little
+        // behind.
         self.stamp
             .0
             .saturating_sub(stamp.0)

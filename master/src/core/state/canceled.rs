@@ -1,6 +1,7 @@
 //! The worker and start time of chunks that were running when they were canceled.
 //!
-//! Canceled runs have no results, so the leader's view at the time of the cancel is kept instead, as ranges of chunks.
+//! Canceled runs have no results, so the leader's view at the time of the cancel is kept instead,
+//! as ranges of chunks.
 
 use wire::range_map::RangeMap;
 use wire::{ChunkRange, NodeId, WallTime};
@@ -37,7 +38,8 @@ pub struct CanceledRun {
 }
 
 impl CanceledRuns {
-    /// Adds the canceled runs of all chunks in `range`. These chunks must not have a canceled run yet.
+    /// Adds the canceled runs of all chunks in `range`. These chunks must not have a canceled run
+    /// yet.
     pub fn keep(&mut self, range: ChunkRange, run: CanceledRun) {
         let CanceledRun {
             worker,

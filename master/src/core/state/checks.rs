@@ -1,6 +1,7 @@
 //! Runs the checks of agreements: one short job on each bought worker and each tester.
 //!
-//! The jobs belong to the operators, so that neither the buyer nor a seller can change or read them.
+//! The jobs belong to the operators, so that neither the buyer nor a seller can change or read
+//! them.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

@@ -1,9 +1,10 @@
 //! Copies of a job: different nodes run the same chunks, and their outputs are compared.
 //!
-//! A job has copies if it requests `redundancy`, or while it runs on nodes bought through a market agreement. The
-//! original job then runs nothing itself. A chunk is decided when more than half of the requested copies have produced
-//! the same output, and its other runs are canceled. Without a majority it runs once more on a worker of a further owner,
-//! or else it fails. The outputs of copies are hidden until the job has ended, so that a worker cannot plagiarize another.
+//! A job has copies if it requests `redundancy`, or while it runs on nodes bought through a market
+//! agreement. The original job then runs nothing itself. A chunk is decided when more than half of
+//! the requested copies have produced the same output, and its other runs are canceled. Without a
+//! majority it runs once more on a worker of a further owner, or else it fails. The outputs of
+//! copies are hidden until the job has ended, so that a worker cannot plagiarize another.
 //!
 //! Comparing protects results, not money: it changes neither pay nor reputation.
 
@@ -25,9 +26,11 @@ use super::job::{JobChanges, JobPlacement};
 use super::paid::protocol_of;
 use super::{AcceptedJob, AppliedEntry, RequestOutcome, State};
 
-/// Maximum number of requested copies of a job, and of those that are added for chunks without a majority.
+/// Maximum number of requested copies of a job, and of those that are added for chunks without a
+/// majority.
 const REDUNDANCY_MAX: u32 = 100;
-/// Maximum number of chunks in a job with copies. Their results stay in memory until they are compared.
+/// Maximum number of chunks in a job with copies. Their results stay in memory until they are
+/// compared.
 pub(super) const COMPARED_MAX: u64 = 1_000_000;
 
 /// The owner of workers. Owners may not see each other's copies.
@@ -111,7 +114,8 @@ impl State {
             .map_or(job.number, |copy| copy.original_number)
     }
 
-    /// Refuses a job that has too many chunks to compare, or needs more copies than there are owners of workers.
+    /// Refuses a job that has too many chunks to compare, or needs more copies than there are
+    /// owners of workers.
     pub(super) fn check_redundancy(
         &self,
         spec: &JobSpec,
@@ -181,8 +185,9 @@ impl State {
         self.report_control(job, applied);
     }
 
-    /// Divides the allowed workers among the copies of a redundant job, so that no two run on workers of the same owner.
-    /// An owner stays with its copy. Copies that were added later get no new workers.
+    /// Divides the allowed workers among the copies of a redundant job, so that no two run on
+    /// workers of the same owner. An owner stays with its copy. Copies that were added later get no
+    /// new workers.
     pub(super) fn place_copies(&mut self, id: JobId, applied: &mut AppliedEntry<'_>) {
         let job = &self.jobs[&id];
         let admitted = self.admitted_hosts(job);
@@ -295,7 +300,8 @@ impl State {
         applied: &mut AppliedEntry<'_>,
     ) {
         let holder = seller.map_or(self.jobs[&job].copies.len() as u64 + 1, |seller| seller.0);
-        // The first choice can be taken: anybody can predict it, and an earlier copy may have been kept.
+        // The first choice can be taken: anybody can predict it, and an earlier copy may have been
+        // kept.
         let mut copy = JobId(ledger::copy_id(job.0, holder));
         while self.jobs.contains_key(&copy)
             || self.graphs.contains_key(&copy)
@@ -375,7 +381,8 @@ impl State {
         self.report_control(job, applied);
     }
 
-    /// Deletes the copies of an ended job. Copies that disagreed with the majority are kept for inspection.
+    /// Deletes the copies of an ended job. Copies that disagreed with the majority are kept for
+    /// inspection.
     pub(super) fn forget_copies(
         &mut self,
         job: JobId,
@@ -401,9 +408,9 @@ impl State {
         }
     }
 
-    /// Propagates ended chunks between a job and its copies. If the job is a copy, compares its ended chunks with the
-    /// other copies. If it is an original, cancels its ended chunks in all copies. Returns the other
-    /// jobs that changed.
+    /// Propagates ended chunks between a job and its copies. If the job is a copy, compares its
+    /// ended chunks with the other copies. If it is an original, cancels its ended chunks in all
+    /// copies. Returns the other jobs that changed.
     pub(super) fn follow_copies(
         &mut self,
         job: JobId,

@@ -1,8 +1,8 @@
 //! The people and nodes that may connect, with the public keys of their connections.
 //!
-//! The log holds the only list. The leader imports the certificates of the first nodes and operators from its
-//! certificate directory. All others join by invitation. An invitation is itself a key, which its holder can use only
-//! to register a permanent key.
+//! The log holds the only list. The leader imports the certificates of the first nodes and
+//! operators from its certificate directory. All others join by invitation. An invitation is itself
+//! a key, which its holder can use only to register a permanent key.
 
 mod admission;
 
@@ -29,7 +29,8 @@ const _: () = assert!(
         <= wire::limit::FRAME_SIZE_MAX - 1024
 );
 
-/// The ledger's accounts of the operators, the gateways and the contracts, and the words for all accounts.
+/// The ledger's accounts of the operators, the gateways and the contracts, and the words for all
+/// accounts.
 const RESERVED: [&str; 7] = [
     ledger::OPERATOR_ACCOUNT,
     ledger::GATEWAY_ACCOUNT,
@@ -78,7 +79,8 @@ enum KeyUse {
         ends_at: WallTime,
         uses_left: u32,
     },
-    /// The public key of an access token; the token is the secret key. Connections with it act for the account.
+    /// The public key of an access token; the token is the secret key. Connections with it act for
+    /// the account.
     #[bilrost(tag(3), message)]
     Token {
         scope: Scope,
@@ -102,8 +104,8 @@ struct ListedKey {
     /// The invitation with which the key was registered.
     #[bilrost(4)]
     invitation: Option<ClientKey>,
-    /// The key that made this token or invitation, or the invitation that this key used. If that one is no longer
-    /// listed, its maker.
+    /// The key that made this token or invitation, or the invitation that this key used. If that
+    /// one is no longer listed, its maker.
     #[bilrost(5)]
     made_by: Option<ClientKey>,
     #[bilrost(6)]
@@ -128,8 +130,8 @@ struct DirectoryAccount {
     unix_user: Option<NamedUser>,
 }
 
-/// The account of the gateways. Outside the ledger, its only extra rights are to look up the owner of a token, and to
-/// record their addresses.
+/// The account of the gateways. Outside the ledger, its only extra rights are to look up the owner
+/// of a token, and to record their addresses.
 pub fn gateway_account() -> AccountId {
     ledger::GATEWAY_ACCOUNT.parse().expect("it is a valid name")
 }
@@ -159,8 +161,8 @@ fn refuse<T>(detail: impl Into<String>) -> Changed<T> {
 }
 
 impl AccountDirectory {
-    /// Identifies the holder of a key. `key` is zero for nodes and operators. `now` decides whether a token has
-    /// expired.
+    /// Identifies the holder of a key. `key` is zero for nodes and operators. `now` decides whether
+    /// a token has expired.
     pub fn caller(&self, key: ClientKey, now: WallTime) -> Caller {
         match self.keys.get(&key) {
             None if key == ClientKey::default() => Caller::Operator,
@@ -210,7 +212,8 @@ impl AccountDirectory {
         }
     }
 
-    /// The keys that a node of this role admits, and the keys that it must refuse even if it has their certificates.
+    /// The keys that a node of this role admits, and the keys that it must refuse even if it has
+    /// their certificates.
     pub fn admitted(&self, to: Role) -> Vec<AdmittedKey> {
         if matches!(to, Role::Worker | Role::Gateway | Role::Client) {
             return Vec::new();
@@ -231,8 +234,8 @@ impl AccountDirectory {
                 }
                 KeyUse::Holder { node } => (node, listed.role as u8, packed),
                 KeyUse::Token { .. } => (NodeId::NIL, Role::Client as u8, marked),
-                // Masters admit invitations, so that their holders can join, and people's revoked keys, so that their
-                // holders get an error message.
+                // Masters admit invitations, so that their holders can join, and people's revoked
+                // keys, so that their holders get an error message.
                 KeyUse::Invitation { .. } if to == Role::Master => {
                     (NodeId::NIL, Role::Client as u8, u64::MAX)
                 }
@@ -260,7 +263,8 @@ impl AccountDirectory {
         self.keys.iter().filter_map(listed).collect()
     }
 
-    /// True if the name, or its id in the ledger, is reserved, or belongs to an account that exists or was removed.
+    /// True if the name, or its id in the ledger, is reserved, or belongs to an account that exists
+    /// or was removed.
     pub(super) fn is_taken(&self, name: AccountId) -> bool {
         let mut accounts = self.accounts.keys().chain(&self.removed);
         RESERVED
@@ -300,7 +304,8 @@ impl AccountDirectory {
             .is_some_and(|key| key.allocation.is_some())
     }
 
-    /// Drops the key of a guest, and the invitation of its allocation. Returns false if the node is not a guest.
+    /// Drops the key of a guest, and the invitation of its allocation. Returns false if the node is
+    /// not a guest.
     pub(super) fn drop_guest(&mut self, node: NodeId) -> bool {
         let is_own = |key: &ListedKey| key.is_guest && key.usage == KeyUse::Holder { node };
         let Some(invitation) = self
@@ -333,7 +338,8 @@ impl AccountDirectory {
         Ok(self.changed(1))
     }
 
-    /// Removes the matching keys from the list. The keys that they made then count as made by their makers.
+    /// Removes the matching keys from the list. The keys that they made then count as made by their
+    /// makers.
     fn drop_keys(&mut self, is_dropped: impl Fn(&ClientKey, &ListedKey) -> bool) {
         let dropped: BTreeMap<ClientKey, ListedKey> = self
             .keys
@@ -349,7 +355,8 @@ impl AccountDirectory {
         }
     }
 
-    /// Revokes the matching keys. Keys of people and nodes stay listed, so that their holders get a clear error.
+    /// Revokes the matching keys. Keys of people and nodes stay listed, so that their holders get a
+    /// clear error.
     fn withdraw(&mut self, is_withdrawn: impl Fn(&ClientKey, &ListedKey) -> bool) {
         self.drop_keys(|id, key| is_withdrawn(id, key) && !key.has_holder());
         for (_, key) in self
@@ -361,8 +368,9 @@ impl AccountDirectory {
         }
     }
 
-    /// Revokes a key, with the tokens and invitations that it has made. `with_joined` also revokes the keys that joined
-    /// through them, and so on, except those of masters. The last operator key is never revoked.
+    /// Revokes a key, with the tokens and invitations that it has made. `with_joined` also revokes
+    /// the keys that joined through them, and so on, except those of masters. The last operator key
+    /// is never revoked.
     pub(super) fn revoke(&mut self, key: ClientKey, with_joined: bool) -> Changed {
         if !self.keys.contains_key(&key) {
             return refuse("unknown key: see zg key list and zg token list");
@@ -438,7 +446,8 @@ impl AccountDirectory {
         self.changed(revoked as u64);
     }
 
-    /// Sets the Unix user that runs the programs of an account. `None` restores the account's default user id.
+    /// Sets the Unix user that runs the programs of an account. `None` restores the account's
+    /// default user id.
     pub(super) fn set_unix_user(
         &mut self,
         account: AccountId,
@@ -504,7 +513,8 @@ impl AccountDirectory {
         })
     }
 
-    /// The record of the account that owns a valid access token. It lists no key other than the token's.
+    /// The record of the account that owns a valid access token. It lists no key other than the
+    /// token's.
     pub fn token_owner(&self, key: ClientKey, now: WallTime) -> Option<AccountRecord> {
         let known = self.keys.get(&key)?;
         let is_valid =

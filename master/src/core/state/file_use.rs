@@ -29,7 +29,8 @@ impl State {
         }
     }
 
-    /// True if the account may read a file: it holds the file, or a shared job or a protocol gives access.
+    /// True if the account may read a file: it holds the file, or a shared job or a protocol gives
+    /// access.
     pub fn may_read(&self, file: FileId, account: AccountId) -> bool {
         let jobs = self.shared_files.get(&file);
         self.files.is_usable(file, account)
@@ -48,7 +49,8 @@ impl State {
         account: AccountId,
     ) -> Changed<bool> {
         let RecordedFile { file, parts, by } = recorded;
-        // Storage nodes only report copies. Only clients and workers renew a file's time of last use.
+        // Storage nodes only report copies. Only clients and workers renew a file's time of last
+        // use.
         if self
             .nodes
             .get(by)

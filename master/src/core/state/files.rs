@@ -1,11 +1,13 @@
 //! Stored files: their copies, references to them, and their deletion.
 //!
-//! A file is kept while something references it: a job that has not ended (its inputs), a job that has not been
-//! deleted (its outputs), a tree (its parts), or the ledger (archived rows). Without references it is kept until its
-//! pin ends and for some time after its last use. Then it is *condemned*: it cannot be used any more, and storage
-//! nodes delete their copies. Uploading it again before the last copy is gone restores it.
+//! A file is kept while something references it: a job that has not ended (its inputs), a job that
+//! has not been deleted (its outputs), a tree (its parts), or the ledger (archived rows). Without
+//! references it is kept until its pin ends and for some time after its last use. Then it is
+//! *condemned*: it cannot be used any more, and storage nodes delete their copies. Uploading it
+//! again before the last copy is gone restores it.
 //!
-//! References are counted while entries are applied, and time comes from the entries' stamps, so all masters agree.
+//! References are counted while entries are applied, and time comes from the entries' stamps, so
+//! all masters agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -16,7 +18,8 @@ use wire::{AccountId, DecodeError, FileClass, FileId, Hash, NodeId, WallTime};
 use super::consistency::require;
 use super::outcome::{Changed, RequestOutcome};
 
-/// Maximum number of files that one `Expire` request condemns. The rest follow with the next request.
+/// Maximum number of files that one `Expire` request condemns. The rest follow with the next
+/// request.
 const CONDEMNED_AT_ONCE_MAX: usize = 1_000;
 
 /// Approximate memory of a file's record with one holder and its name, in bytes.
@@ -27,7 +30,8 @@ pub(super) fn state_bytes_of_file(num_parts: usize) -> u64 {
     FILE_COST + (num_parts * size_of::<FileId>()) as u64
 }
 
-/// What the files of an account take, in bytes. Each holder of a file counts all of it, and copies do not count.
+/// What the files of an account take, in bytes. Each holder of a file counts all of it, and copies
+/// do not count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FileTally {
     pub stored: u64,
@@ -66,7 +70,8 @@ pub struct TrackedFile {
     /// The files that a tree contains, sorted.
     #[bilrost(tag(10), encoding(packed))]
     pub parts: Vec<FileId>,
-    /// The accounts that may use the file because they stored it, directly or through their jobs. Sorted.
+    /// The accounts that may use the file because they stored it, directly or through their jobs.
+    /// Sorted.
     #[bilrost(11)]
     holders: Vec<FileHold>,
 }
@@ -125,14 +130,15 @@ impl TrackedFile {
         self.copies.len() > before
     }
 
-    /// Time since which the file is neither referenced nor pinned. `None` if it is referenced or being deleted.
+    /// Time since which the file is neither referenced nor pinned. `None` if it is referenced or
+    /// being deleted.
     pub fn idle_since(&self) -> Option<WallTime> {
         (self.needed_by == 0 && !self.is_condemned)
             .then(|| self.wanted_at.max(self.pinned_until().unwrap_or_default()))
     }
 
-    /// True if the file has too few copies, not counting those on drained nodes. False if it is condemned, or has no
-    /// copy left to copy from.
+    /// True if the file has too few copies, not counting those on drained nodes. False if it is
+    /// condemned, or has no copy left to copy from.
     fn is_short(&self, leaving: &BTreeSet<NodeId>, copies_wanted: usize) -> bool {
         let staying = self
             .copies
@@ -275,7 +281,8 @@ impl FileTable {
             .is_some_and(|tree| tree.parts.binary_search(&part).is_ok())
     }
 
-    /// The record that an account sees, with its own name and pin. Operators see those of others if they have none.
+    /// The record that an account sees, with its own name and pin. Operators see those of others if
+    /// they have none.
     pub fn record(&self, id: FileId, account: AccountId) -> Option<FileRecord> {
         let file = self.get(id)?;
         let seen = || {
@@ -307,8 +314,9 @@ impl FileTable {
         })
     }
 
-    /// Records an uploaded file, and restores it if it was being deleted. `parts` are the files that a tree contains.
-    /// Returns false if nothing new was recorded. If the uuid belongs to other content, the first content stays.
+    /// Records an uploaded file, and restores it if it was being deleted. `parts` are the files
+    /// that a tree contains. Returns false if nothing new was recorded. If the uuid belongs to
+    /// other content, the first content stays.
     pub fn store(&mut self, file: &StoredFile, parts: &[FileId], stamp: WallTime) -> Changed<bool> {
         let StoredFile {
             file: id,
@@ -370,7 +378,8 @@ impl FileTable {
         Ok(is_new || copies || !new_parts.is_empty() || is_saved == Some(true))
     }
 
-    /// True if `store` would only renew the time of last use, and that time is already later than `since`.
+    /// True if `store` would only renew the time of last use, and that time is already later than
+    /// `since`.
     pub fn is_stored(&self, file: &StoredFile, parts: &[FileId], since: WallTime) -> bool {
         self.get(file.file).is_some_and(|known| {
             known.is_same(file)
@@ -441,9 +450,10 @@ impl FileTable {
         self.forget_if_gone(id);
     }
 
-    /// Removes a node's copies of these files. Unless the copies are lost, the node may drop only condemned or unknown
-    /// files. If any file is still in use, nothing is removed. Instead, the node is recorded as having a copy of each
-    /// file in use, because the log may have lacked these copies.
+    /// Removes a node's copies of these files. Unless the copies are lost, the node may drop only
+    /// condemned or unknown files. If any file is still in use, nothing is removed. Instead, the
+    /// node is recorded as having a copy of each file in use, because the log may have lacked these
+    /// copies.
     pub fn drop_copies(&mut self, node: NodeId, files: &[FileId], are_lost: bool) -> Changed {
         let kept = files
             .iter()
@@ -514,7 +524,8 @@ impl FileTable {
         }
     }
 
-    /// Removes an account's pin and starts a new idle period. Operators who do not hold the file remove all pins.
+    /// Removes an account's pin and starts a new idle period. Operators who do not hold the file
+    /// remove all pins.
     pub fn unpin(&mut self, id: FileId, account: AccountId, stamp: WallTime) -> Changed<()> {
         self.get(id)
             .ok_or(RequestOutcome::UnknownFile { file: id })?;
@@ -584,8 +595,8 @@ impl FileTable {
         }
     }
 
-    /// Removes an account from the holders of the file. Returns false, and changes nothing, if it is the only
-    /// holder or not a holder.
+    /// Removes an account from the holders of the file. Returns false, and changes nothing, if it
+    /// is the only holder or not a holder.
     pub fn drop_hold(&mut self, id: FileId, account: AccountId, stamp: WallTime) -> bool {
         self.change(id, |file| {
             let is_shared = file.holders.len() > 1 && file.hold_of(account).is_some();
@@ -597,7 +608,8 @@ impl FileTable {
         }) == Some(true)
     }
 
-    /// Removes all pins, and condemns the file if it is not referenced. Returns whether it was condemned.
+    /// Removes all pins, and condemns the file if it is not referenced. Returns whether it was
+    /// condemned.
     pub fn remove(&mut self, id: FileId, stamp: WallTime) -> Changed<bool> {
         self.get(id)
             .ok_or(RequestOutcome::UnknownFile { file: id })?;
@@ -683,8 +695,8 @@ impl FileTable {
         }
     }
 
-    /// Checks the files that were read from a snapshot, and derives the sets. The caller adds the references of jobs, and
-    /// the drained nodes.
+    /// Checks the files that were read from a snapshot, and derives the sets. The caller adds the
+    /// references of jobs, and the drained nodes.
     pub fn restore(&mut self) -> Result<(), DecodeError> {
         for (id, file) in std::mem::take(&mut self.by_id) {
             let is_in_order = file.holders.is_sorted_by(|a, b| a.account < b.account)
@@ -715,7 +727,8 @@ impl FileTable {
         Ok(())
     }
 
-    /// Panics if the table is inconsistent. `needs` contains every reference from jobs and the ledger.
+    /// Panics if the table is inconsistent. `needs` contains every reference from jobs and the
+    /// ledger.
     pub fn check_invariants(&self, needs: impl Iterator<Item = FileId>) {
         let mut needed: BTreeMap<FileId, u64> = BTreeMap::new();
         let parts = self

@@ -1,9 +1,9 @@
 //! Deletion of ended jobs.
 //!
-//! The uuids of deleted jobs are remembered, so that a delayed request does not start a job again. Job uuids contain
-//! their time of creation. If there are too many to remember, the oldest of the account with the most are replaced by a
-//! horizon: that account's jobs created before it count as deleted. Clients choose the uuids, so each account has its
-//! own horizon.
+//! The uuids of deleted jobs are remembered, so that a delayed request does not start a job again.
+//! Job uuids contain their time of creation. If there are too many to remember, the oldest of the
+//! account with the most are replaced by a horizon: that account's jobs created before it count as
+//! deleted. Clients choose the uuids, so each account has its own horizon.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,8 @@ use super::{AcceptedJob, RequestOutcome, State, TrackedFile};
 
 /// Maximum number of uuids that are remembered. They take about 3 MB in a snapshot.
 const FORGOTTEN_MAX: usize = 200_000;
-/// Limits on the jobs that one `Expire` request deletes, and on their files. The rest follow with the next request.
+/// Limits on the jobs that one `Expire` request deletes, and on their files. The rest follow with
+/// the next request.
 const EXPIRED_AT_ONCE_MAX: usize = 1_000;
 const RELEASED_AT_ONCE_MAX: usize = 50_000;
 
@@ -50,7 +51,8 @@ fn is_timed(job: JobId) -> bool {
 }
 
 impl DeletedJobs {
-    /// True if the account's horizon covers the uuid. Only valid for jobs that are not in the state.
+    /// True if the account's horizon covers the uuid. Only valid for jobs that are not in the
+    /// state.
     pub fn is_too_old(&self, job: JobId, account: AccountId) -> bool {
         is_timed(job)
             && self

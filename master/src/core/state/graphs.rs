@@ -1,7 +1,7 @@
 //! Graphs: jobs that were submitted in one request.
 //!
-//! A graph is only a name for a group of jobs, which are numbered consecutively after the graph's number. It has no
-//! state: a client applies an operation on a graph to each of its jobs.
+//! A graph is only a name for a group of jobs, which are numbered consecutively after the graph's
+//! number. It has no state: a client applies an operation on a graph to each of its jobs.
 
 use std::collections::BTreeMap;
 
@@ -118,7 +118,8 @@ impl State {
         }
     }
 
-    /// The outcome of a request whose uuid is in use, or belonged to a deleted graph. `None` if the uuid is new.
+    /// The outcome of a request whose uuid is in use, or belonged to a deleted graph. `None` if the
+    /// uuid is new.
     pub fn known_graph(&self, graph: &SubmittedGraph<'_>) -> Option<RequestOutcome> {
         let id = graph.graph;
         let known = self
@@ -144,7 +145,8 @@ impl State {
 
     /// The graph that a job belongs to.
     pub fn graph_of(&self, job: &AcceptedJob) -> Option<&JobGraph> {
-        // A graph's jobs directly follow its number, so the last graph before the job is the only candidate.
+        // A graph's jobs directly follow its number, so the last graph before the job is the only
+        // candidate.
         let before = self.graph_numbers.range(..job.number).next_back()?;
         self.graphs
             .get(before.1)
@@ -175,8 +177,8 @@ impl State {
         self.forgotten.insert(id, job.owner);
     }
 
-    /// The number of a graph's chunks in each state. The second value excludes unneeded jobs: those that wait for a
-    /// failure that did not happen, or for another unneeded job.
+    /// The number of a graph's chunks in each state. The second value excludes unneeded jobs: those
+    /// that wait for a failure that did not happen, or for another unneeded job.
     pub fn graph_counts(
         &self,
         graph: &JobGraph,

@@ -1,6 +1,7 @@
 //! One identity: the ledger's keys and accounts follow the logins and accounts of the cluster.
 //!
-//! A login authorizes a signing key by sending that key's self-registration. See `doc/decisions/0025-one-identity.md`.
+//! A login authorizes a signing key by sending that key's self-registration. See
+//! `doc/decisions/0025-one-identity.md`.
 
 use ledger::{Login, Name, PublicKey};
 use wire::{AccountId, ClientKey, Scope};
@@ -74,8 +75,9 @@ impl State {
             .then_some(AccountId::Operators))
     }
 
-    /// Refuses an order with anything but the name of a secret where a password could be. The leader checks this, so
-    /// that a password never enters the log. The error does not repeat the value.
+    /// Refuses an order with anything but the name of a secret where a password could be. The
+    /// leader checks this, so that a password never enters the log. The error does not repeat the
+    /// value.
     pub fn check_secrets_of_order(&self, command: &[u8]) -> Result<(), RequestOutcome> {
         let Some((customer, fields)) = self
             .ledger

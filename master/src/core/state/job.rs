@@ -58,8 +58,8 @@ pub struct AcceptedJob {
     /// The `submit_job` message. After the job has ended, only the parts that are displayed.
     #[bilrost(tag(9), encoding(plainbytes))]
     pub frame: Vec<u8>,
-    /// Hash of the original `submit_job`, to recognize repeated requests once `frame` is trimmed. `None` while the job is
-    /// live.
+    /// Hash of the original `submit_job`, to recognize repeated requests once `frame` is trimmed.
+    /// `None` while the job is live.
     #[bilrost(10)]
     submit_hash: Option<Hash>,
     /// True if `frame` is still the complete message as submitted.
@@ -92,12 +92,14 @@ pub struct AcceptedJob {
     /// Number of chunks that were running when they were canceled, including archived ones.
     #[bilrost(18)]
     killed: u64,
-    /// The files with the records of archived chunks. For these chunks, only the terminal state is kept in memory.
+    /// The files with the records of archived chunks. For these chunks, only the terminal state is
+    /// kept in memory.
     #[bilrost(19)]
     pub segments: RangeMap<FileId>,
     #[bilrost(20)]
     pub control: JobControl,
-    /// Owner of the protocol (a funding contract in the ledger) that pays for the job; `None` = the job is unpaid.
+    /// Owner of the protocol (a funding contract in the ledger) that pays for the job; `None` = the
+    /// job is unpaid.
     #[bilrost(21)]
     pub payer: Option<AccountId>,
     /// Number of chunks that may run because the protocol's fund covers them. `None` = all.
@@ -170,7 +172,8 @@ pub struct JobPlacement {
     /// See `JobShape::admitted`.
     #[bilrost(3)]
     pub admitted: BTreeMap<NodeId, u64>,
-    /// Nodes that were admitted before. Their last runs are still counted, but their results are not accepted.
+    /// Nodes that were admitted before. Their last runs are still counted, but their results are
+    /// not accepted.
     #[bilrost(tag(4), encoding(packed))]
     pub dismissed: BTreeSet<NodeId>,
 }
@@ -257,7 +260,8 @@ impl AcceptedJob {
         self.finished_at.expect("the job has ended")
     }
 
-    /// The files that the job references: its inputs until it ends, and its outputs, remains and segments.
+    /// The files that the job references: its inputs until it ends, and its outputs, remains and
+    /// segments.
     pub fn references(&self) -> Vec<FileId> {
         let inputs = if self.is_live() {
             self.input_files()
@@ -272,8 +276,8 @@ impl AcceptedJob {
             .collect()
     }
 
-    /// The settings for load balancers: the job's own, limited by budgets and by the fund that pays for it. A job with copies starts
-    /// no chunks itself.
+    /// The settings for load balancers: the job's own, limited by budgets and by the fund that pays
+    /// for it. A job with copies starts no chunks itself.
     pub fn dispatch_control(&self) -> JobControl {
         if !self.copies.is_empty() || self.is_over_budget {
             return JobControl {
@@ -302,8 +306,8 @@ impl AcceptedJob {
         self.covered.map_or(self.counts().waiting, u64::from)
     }
 
-    /// Raises the number of funded chunks from `covered` to at most `count`. `each` is the cost of one, and
-    /// `left` the fund's balance, in microseconds of CPU time. Returns the new balance.
+    /// Raises the number of funded chunks from `covered` to at most `count`. `each` is the cost of
+    /// one, and `left` the fund's balance, in microseconds of CPU time. Returns the new balance.
     pub fn cover(&mut self, covered: u64, count: u64, each: u64, left: u64) -> u64 {
         let open = self.counts().waiting;
         let each = each.max(1);
@@ -365,7 +369,8 @@ impl AcceptedJob {
         !self.open.is_empty()
     }
 
-    /// Number of chunks in each state. Running chunks count as waiting, because the log does not contain assignments.
+    /// Number of chunks in each state. Running chunks count as waiting, because the log does not
+    /// contain assignments.
     pub fn counts(&self) -> ChunkCounts {
         let [finished, failed, canceled, aborted] = self.ended_counts;
         let waiting = u64::from(self.settings.chunk_count) - finished - failed - canceled - aborted;
@@ -425,8 +430,8 @@ impl AcceptedJob {
         )
     }
 
-    /// Checks that each chunk is in exactly one state, and that results, canceled runs and segments match these
-    /// states.
+    /// Checks that each chunk is in exactly one state, and that results, canceled runs and segments
+    /// match these states.
     pub fn is_consistent(&self) -> bool {
         let total = self.open.len() + self.ended_counts.iter().sum::<u64>();
         let mut union = self.open.clone();

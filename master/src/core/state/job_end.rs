@@ -11,8 +11,9 @@ use super::timed_job::TimedJob;
 use super::{AppliedEntry, State};
 
 impl State {
-    /// Reports the changes of a job as events, and releases its inputs if it has ended. Then does the same for
-    /// dependent jobs that these changes have aborted. Returns the number of changed chunks of the first job.
+    /// Reports the changes of a job as events, and releases its inputs if it has ended. Then does
+    /// the same for dependent jobs that these changes have aborted. Returns the number of changed
+    /// chunks of the first job.
     pub(super) fn finish_changes(
         &mut self,
         job: JobId,
@@ -112,7 +113,8 @@ impl State {
         self.tallies.add(job);
     }
 
-    /// Updates a job's dependencies after chunks of another job have ended. Returns the changes if this aborts chunks.
+    /// Updates a job's dependencies after chunks of another job have ended. Returns the changes if
+    /// this aborts chunks.
     pub(super) fn settle(
         &mut self,
         job: JobId,

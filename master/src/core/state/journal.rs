@@ -61,7 +61,8 @@ impl StoredJournal {
 }
 
 impl State {
-    /// Replaces the beginning of the journal's tail with a reference to a stored file of the same content.
+    /// Replaces the beginning of the journal's tail with a reference to a stored file of the same
+    /// content.
     pub(super) fn archive_journal(&mut self, file: &StoredFile) -> Changed {
         let bytes = self
             .journal

@@ -1,7 +1,8 @@
 //! The clock by which jobs and files age.
 //!
-//! It follows the stamps of the entries, but a gap between two entries advances it by at most a day. The rest of such a
-//! gap is a *leap*. So a wrong clock brings a deletion forward by at most a day, even if there is only one master.
+//! It follows the stamps of the entries, but a gap between two entries advances it by at most a
+//! day. The rest of such a gap is a *leap*. So a wrong clock brings a deletion forward by at most a
+//! day, even if there is only one master.
 
 use wire::WallTime;
 
@@ -23,7 +24,8 @@ pub(super) struct Leap {
 pub struct Leaps(#[bilrost(1)] Vec<Leap>);
 
 impl Leaps {
-    /// Records the stamps of two neighbouring entries. Returns the leap between them, if there is one.
+    /// Records the stamps of two neighbouring entries. Returns the leap between them, if there is
+    /// one.
     pub(super) fn note(&mut self, before: WallTime, after: WallTime) -> Option<Leap> {
         let leap = Leap {
             from: WallTime(before.0.saturating_add(GAP_MAX_US)),
@@ -47,7 +49,8 @@ impl Leaps {
         })
     }
 
-    /// The time on this clock of an entry with the stamp `next`, if it follows one with the stamp `last`.
+    /// The time on this clock of an entry with the stamp `next`, if it follows one with the stamp
+    /// `last`.
     pub fn counted_next(&self, last: WallTime, next: WallTime) -> u64 {
         self.counted(next.min(WallTime(last.0.saturating_add(GAP_MAX_US))))
     }

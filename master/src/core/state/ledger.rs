@@ -67,13 +67,15 @@ impl State {
             return self.push_shard(command, &stored, journal);
         }
 
-        // A command that runs a task must come with a job, which only the leader can add. See `run_task`.
+        // A command that runs a task must come with a job, which only the leader can add. See
+        // `run_task`.
         if SignedCommand::decode(command).is_ok_and(|command| command.kind == Kind::RunTask as u16)
         {
             return RequestOutcome::refused("a command that runs a task must include its job");
         }
 
-        // Tasks and containers are visible to other accounts, so the sender must hold their image files.
+        // Tasks and containers are visible to other accounts, so the sender must hold their image
+        // files.
         let images = Ledger::images_in(command);
         if let Some(file) = images
             .iter()
@@ -165,7 +167,8 @@ impl State {
         Err(RequestOutcome::refused(format!("job {number} {why}")))
     }
 
-    /// Finds the worker that a seller offers, by its name or uuid. An empty word stands for the seller's only worker.
+    /// Finds the worker that a seller offers, by its name or uuid. An empty word stands for the
+    /// seller's only worker.
     fn machine_of(&self, seller: Name, word: &str) -> Result<OwnedWorker, String> {
         let cluster = self.ledger.as_ref().map(Ledger::cluster_account);
         let is_own = |node: &&NodeRecord| {
@@ -224,7 +227,8 @@ impl State {
         })
     }
 
-    /// True if this is the gateway account and it needs to store this file as the image of a new task.
+    /// True if this is the gateway account and it needs to store this file as the image of a new
+    /// task.
     pub fn brings_image(&self, account: AccountId, file: FileId) -> bool {
         let is_image = |ledger: &Ledger| {
             ledger
@@ -236,8 +240,8 @@ impl State {
             && self.ledger.as_ref().is_some_and(is_image)
     }
 
-    /// True if the file is the `datadir` of a protocol that pays for this researcher, or a part of it. The owner of the
-    /// protocol must have stored it.
+    /// True if the file is the `datadir` of a protocol that pays for this researcher, or a part of
+    /// it. The owner of the protocol must have stored it.
     pub(super) fn is_in_datadir(&self, researcher: AccountId, file: FileId) -> bool {
         let mut datadirs = self
             .ledger
@@ -273,7 +277,8 @@ impl State {
             return RequestOutcome::UnknownFile { file: *missing };
         }
 
-        // The signer of the command can predict the job's uuid, and may have used it for another job.
+        // The signer of the command can predict the job's uuid, and may have used it for another
+        // job.
         let is_run = self
             .ledger
             .as_ref()
@@ -388,7 +393,8 @@ impl State {
         }
     }
 
-    /// Replaces the rows of a shard with a reference to the stored file, if its content matches this state.
+    /// Replaces the rows of a shard with a reference to the stored file, if its content matches
+    /// this state.
     pub(super) fn archive_shard(
         &mut self,
         archived: &ArchivedShard,

@@ -1,7 +1,8 @@
-//! The limits of accounts that the masters enforce: jobs, time, stored bytes and state. Load balancers enforce the
-//! others.
+//! The limits of accounts that the masters enforce: jobs, time, stored bytes and state. Load
+//! balancers enforce the others.
 //!
-//! Only new work is refused. Results of running chunks are always accepted, so an account can be above a limit.
+//! Only new work is refused. Results of running chunks are always accepted, so an account can be
+//! above a limit.
 
 use std::collections::BTreeMap;
 
@@ -82,7 +83,8 @@ impl State {
         submit.spec.limits.time_limit_ms.or(of_account)
     }
 
-    /// Refuses a request that would exceed a limit. A repetition of an accepted request is never refused.
+    /// Refuses a request that would exceed a limit. A repetition of an accepted request is never
+    /// refused.
     pub(super) fn check_limits(&self, by: Caller, request: &LogRequest<'_>) -> Changed<()> {
         let account = by.account();
         if let LogRequest::Submit(submit) | LogRequest::RunTask(_, submit) = request

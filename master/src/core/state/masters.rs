@@ -78,7 +78,8 @@ impl State {
         Ok(1)
     }
 
-    /// Checks whether this change of the group is allowed. The leader also calls this before it proposes the entry.
+    /// Checks whether this change of the group is allowed. The leader also calls this before it
+    /// proposes the entry.
     pub(in crate::core) fn check_change(
         &self,
         node: NodeId,

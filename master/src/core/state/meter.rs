@@ -1,8 +1,9 @@
 //! The meter: adds what each run has held and used to the table of usage, exactly once.
 //!
-//! A run is counted when its result arrives, whatever its outcome. A long run is also counted while it runs, from the
-//! heartbeats of its worker. Both report totals since the start of the run, so a report that is repeated adds nothing.
-//! The same figures are shown, count against budgets, and are paid for. See `doc/decisions/0026-one-meter.md`.
+//! A run is counted when its result arrives, whatever its outcome. A long run is also counted while
+//! it runs, from the heartbeats of its worker. Both report totals since the start of the run, so a
+//! report that is repeated adds nothing. The same figures are shown, count against budgets, and are
+//! paid for. See `doc/decisions/0026-one-meter.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,8 @@ use super::timed_job::TimedJob;
 use super::usage::UsageKey;
 use super::{AcceptedJob, AppliedEntry, State};
 
-/// The time after the end of a job during which the results of its runs are still counted, in microseconds.
+/// The time after the end of a job during which the results of its runs are still counted, in
+/// microseconds.
 const LATE_MAX_US: u64 = 15 * 60 * 1_000_000;
 /// The time within which a stopped run has ended and is reported, in microseconds.
 const STOPPING_US: u64 = 60_000_000;
@@ -30,8 +32,8 @@ const MARKS_MAX: usize = 1 << 20;
 /// What was counted of each job's runs.
 #[derive(Clone, PartialEq, Debug, Default, bilrost::Message)]
 pub struct Meter {
-    /// Live jobs, and those that ended less than `LATE_MAX_US` ago. These may have been deleted: a buyer must not be
-    /// able to cancel and delete a job before its runs are reported.
+    /// Live jobs, and those that ended less than `LATE_MAX_US` ago. These may have been deleted: a
+    /// buyer must not be able to cancel and delete a job before its runs are reported.
     #[bilrost(1)]
     jobs: BTreeMap<JobId, JobMeter>,
     #[bilrost(2)]
@@ -69,7 +71,8 @@ struct JobMeter {
     recent: BTreeMap<WorkerAttempt, ChunkSet>,
     #[bilrost(12)]
     recent_count: u32,
-    /// Those counted earlier, by attempt. They take little room, because the chunks of all workers join.
+    /// Those counted earlier, by attempt. They take little room, because the chunks of all workers
+    /// join.
     #[bilrost(13)]
     earlier: BTreeMap<u32, ChunkSet>,
     /// What was counted of the runs that have not ended.
@@ -415,7 +418,8 @@ impl State {
         }
     }
 
-    /// Turns the times of runs into resources, pays for them, and adds them to the job and to the table.
+    /// Turns the times of runs into resources, pays for them, and adds them to the job and to the
+    /// table.
     fn charge(&mut self, id: JobId, worker: NodeId, sums: RunSums, applied: &mut AppliedEntry<'_>) {
         if sums.wall_us == 0 && sums.cpu_us == 0 && sums.finished == 0 {
             return;
@@ -511,8 +515,8 @@ impl State {
         name.unwrap_or_default()
     }
 
-    /// Credits the owner of the node, and sets the cost in `used`. Of what a foreign node claims beyond its admission,
-    /// nothing is counted either.
+    /// Credits the owner of the node, and sets the cost in `used`. Of what a foreign node claims
+    /// beyond its admission, nothing is counted either.
     fn pay_for(
         &mut self,
         work: &MeteredWork,

@@ -1,4 +1,5 @@
-//! Indexes of the registered nodes, so that no periodic work and no submit has to look at every worker.
+//! Indexes of the registered nodes, so that no periodic work and no submit has to look at every
+//! worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -13,7 +13,8 @@ use super::node_index::is_listed;
 use super::outcome::{AppliedEntry, Changed};
 
 impl State {
-    /// The version of what `node_welcome` tells this node. A new key must not make every worker register again.
+    /// The version of what `node_welcome` tells this node. A new key must not make every worker
+    /// register again.
     pub(crate) fn welcome_version(&self, node: NodeId) -> u64 {
         let is_worker = self
             .nodes
@@ -22,7 +23,8 @@ impl State {
         self.nodes_version + if is_worker { 0 } else { self.keys_version }
     }
 
-    /// Registers a node. Returns the number of changed records: 0 if the record is not new, or if the node was removed.
+    /// Registers a node. Returns the number of changed records: 0 if the record is not new, or if
+    /// the node was removed.
     pub(super) fn register(&mut self, record: NodeRecord, applied: &mut AppliedEntry<'_>) -> u64 {
         if self.removed.contains_key(&record.node) {
             return 0;
@@ -50,8 +52,8 @@ impl State {
         1
     }
 
-    /// The record that a node sent, plus the fields that the masters control: a drained node stays drained after a
-    /// restart, and a worker that an account has invited serves that account.
+    /// The record that a node sent, plus the fields that the masters control: a drained node stays
+    /// drained after a restart, and a worker that an account has invited serves that account.
     pub(crate) fn as_known(&self, record: NodeRecord) -> NodeRecord {
         let state = self
             .nodes
@@ -104,8 +106,9 @@ impl State {
         }
     }
 
-    /// Sets the number of copies that each file should have, limited by the number of storage nodes that are not
-    /// drained. The number comes from the configuration, so set it again after loading a snapshot.
+    /// Sets the number of copies that each file should have, limited by the number of storage nodes
+    /// that are not drained. The number comes from the configuration, so set it again after loading
+    /// a snapshot.
     pub fn set_copies(&mut self, copies: u32) {
         self.copies = copies;
         self.count_storage();
@@ -201,7 +204,8 @@ impl State {
         self.count_storage();
     }
 
-    /// Checks whether this change of a node is allowed. The leader also calls this before it proposes the entry.
+    /// Checks whether this change of a node is allowed. The leader also calls this before it
+    /// proposes the entry.
     pub(crate) fn check_node_change(&self, change: NodeChange) -> Result<(), RequestError> {
         let NodeChange { node, step } = change;
         let rule = |detail| Err(RequestError::Rule(detail));

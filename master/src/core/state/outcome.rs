@@ -19,7 +19,8 @@ pub struct Epoch {
     /// 0 if no epoch was granted yet.
     #[bilrost(1)]
     pub number: u64,
-    /// The only boot of the load balancer that is primary in this epoch. Nil before the first grant.
+    /// The only boot of the load balancer that is primary in this epoch. Nil before the first
+    /// grant.
     #[bilrost(2)]
     pub load_balancer: NodeId,
     #[bilrost(3)]
@@ -46,8 +47,8 @@ impl Epoch {
 
 /// The outcome of one request in an entry, which the leader turns into a reply.
 ///
-/// Outcomes are part of the hash chain, except for their texts: masters of different versions may word them
-/// differently.
+/// Outcomes are part of the hash chain, except for their texts: masters of different versions may
+/// word them differently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RequestOutcome {
     /// The job is in the log, because of this request or an earlier one.

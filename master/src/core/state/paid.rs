@@ -11,8 +11,8 @@ use wire::{JobId, NodeId, Role, WallTime};
 
 use super::{AcceptedJob, AppliedEntry, JobPlacement, RequestOutcome, State};
 
-/// A chunk runs only while the fund covers so much more of it, in microseconds. That is enough for the time until the
-/// next report, and for the chunk to stop.
+/// A chunk runs only while the fund covers so much more of it, in microseconds. That is enough for
+/// the time until the next report, and for the chunk to stop.
 const COVERED_US: u64 = 60_000_000;
 
 impl State {
@@ -60,9 +60,9 @@ impl State {
         }
     }
 
-    /// Limits each paid job to the number of chunks that its fund covers. The log does not record which chunks are
-    /// running, so each job first keeps the share of the fund that it already has. The remainder goes to the jobs in
-    /// order of their numbers.
+    /// Limits each paid job to the number of chunks that its fund covers. The log does not record
+    /// which chunks are running, so each job first keeps the share of the fund that it already has.
+    /// The remainder goes to the jobs in order of their numbers.
     pub(super) fn cover_jobs(&mut self, events: &mut Vec<LogEvent<'_>>) {
         let Some(ledger) = &self.ledger else { return };
         for (ProtocolKey { owner, researcher }, jobs) in &self.paid {
@@ -123,7 +123,8 @@ impl State {
         (COVERED_US / WHOLE).saturating_mul(cpus_milli)
     }
 
-    /// The nodes of accounts that the protocol of a job has admitted, with their thousandths of CPUs.
+    /// The nodes of accounts that the protocol of a job has admitted, with their thousandths of
+    /// CPUs.
     pub(super) fn admitted_for(&self, protocol: Option<ProtocolKey>) -> BTreeMap<NodeId, u64> {
         let Some((ProtocolKey { owner, researcher }, ledger)) = protocol.zip(self.ledger.as_ref())
         else {
@@ -177,7 +178,8 @@ impl State {
         }
     }
 
-    /// Lets a paid job run on the workers that serve its owner, and on those that its protocol has admitted.
+    /// Lets a paid job run on the workers that serve its owner, and on those that its protocol has
+    /// admitted.
     pub(super) fn place_paid_job(&mut self, id: JobId, applied: &mut AppliedEntry<'_>) {
         let job = &self.jobs[&id];
         let admitted = self.admitted_hosts(job);

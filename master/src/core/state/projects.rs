@@ -1,6 +1,7 @@
 //! Projects: names to which their members charge jobs.
 //!
-//! A project has an account without a key in the ledger. A protocol of its owner for that account is its fund.
+//! A project has an account without a key in the ledger. A protocol of its owner for that account
+//! is its fund.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,8 @@ const OWNED_MAX: usize = 100;
 pub struct Projects {
     #[bilrost(1)]
     by_name: BTreeMap<AccountId, ProjectRecord>,
-    /// Removed projects and their last owners. Their names are never used again, because their usage stays.
+    /// Removed projects and their last owners. Their names are never used again, because their
+    /// usage stays.
     #[bilrost(2)]
     removed: BTreeMap<AccountId, AccountId>,
 }
@@ -190,14 +192,16 @@ impl State {
         ledger.protocol(owner, Name::of(project)).map(|_| owner)
     }
 
-    /// The project that a job is charged to: the one that it names, or else the one that pays for it.
+    /// The project that a job is charged to: the one that it names, or else the one that pays for
+    /// it.
     pub(super) fn project_of(&self, spec: &JobSpec) -> Option<AccountId> {
         let researcher = spec.payment.map(|payment| payment.researcher);
         spec.charge
             .or(researcher.filter(|researcher| self.projects.get(*researcher).is_some()))
     }
 
-    /// Refuses a job of `owner` that may not be charged to its project, or would evade the project's fund.
+    /// Refuses a job of `owner` that may not be charged to its project, or would evade the
+    /// project's fund.
     pub(super) fn check_project(&self, spec: &JobSpec, owner: AccountId) -> Changed<()> {
         let Some(name) = self.project_of(spec) else {
             return Ok(());

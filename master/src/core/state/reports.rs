@@ -65,8 +65,8 @@ impl State {
             attempt_max: attempt,
         });
 
-        // Only results that changed nothing or led to a retry can become remains (see `job/remains.rs`), but any result
-        // can replace existing remains.
+        // Only results that changed nothing or led to a retry can become remains (see
+        // `job/remains.rs`), but any result can replace existing remains.
         let all: u64 = runs.iter().map(|run| u64::from(run.range().count)).sum();
         let may_remain = !is_success || changes.changed < all;
         let job = self

@@ -56,7 +56,8 @@ impl State {
             .map_or(0, |restore| restore.generation)
     }
 
-    /// Prepares a state from another build for the rules of this one. Call it after `begin_generation`.
+    /// Prepares a state from another build for the rules of this one. Call it after
+    /// `begin_generation`.
     pub fn change_rules(&mut self) {
         self.journal.tail.extend(
             self.ledger
@@ -65,11 +66,12 @@ impl State {
         );
     }
 
-    /// Makes `master` the only member, and admits the key of a new operator. Returns the term to continue with.
+    /// Makes `master` the only member, and admits the key of a new operator. Returns the term to
+    /// continue with.
     ///
-    /// Nobody knows which numbers the lost time has used. So each steps ahead of `used`, the numbers of this state, by a
-    /// constant and by a rate for that time. The rate also puts two restores of one backup in order. `seen` are numbers
-    /// that are known to have been used later.
+    /// Nobody knows which numbers the lost time has used. So each steps ahead of `used`, the
+    /// numbers of this state, by a constant and by a rate for that time. The rate also puts two
+    /// restores of one backup in order. `seen` are numbers that are known to have been used later.
     pub fn begin_generation(
         &mut self,
         master: NodeId,

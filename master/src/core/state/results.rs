@@ -1,7 +1,8 @@
 //! Accepted results of a job, stored in packed form.
 //!
-//! A job may have millions of results that are rarely read. They are kept in the compact encoding in which they arrived
-//! ("columns", a few bytes per result), and are decoded on request. Adjacent chunks with equal results share one entry.
+//! A job may have millions of results that are rarely read. They are kept in the compact encoding
+//! in which they arrived ("columns", a few bytes per result), and are decoded on request. Adjacent
+//! chunks with equal results share one entry.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ use wire::{ChunkRange, DecodeError, FileId, NodeId, Reader, WallTime, Writer};
 
 use super::consistency::require;
 
-/// A run of adjacent results is extended up to this size. Longer runs would make it slow to read a single chunk.
+/// A run of adjacent results is extended up to this size. Longer runs would make it slow to read a
+/// single chunk.
 const RUN_BYTES_MAX: usize = 4096;
 /// Approximate memory of a run, without its columns.
 pub(super) const RUN_COST: usize = 64;
@@ -29,8 +31,8 @@ pub struct ResultRuns {
     /// The workers that ran the chunks. Runs refer to them by position.
     #[bilrost(tag(2), encoding(packed))]
     workers: Vec<NodeId>,
-    /// The files that contain bundles (the packed outputs of a chunk), each with its number of bundles. Results refer
-    /// to a file by its key in this map.
+    /// The files that contain bundles (the packed outputs of a chunk), each with its number of
+    /// bundles. Results refer to a file by its key in this map.
     #[bilrost(3)]
     files: BTreeMap<u32, BundleFile>,
     /// Total size of all columns.
@@ -173,7 +175,8 @@ impl ResultRuns {
         }
     }
 
-    /// Adds back the parts of a removed run that are outside of `removed`. `all` is the range of the run.
+    /// Adds back the parts of a removed run that are outside of `removed`. `all` is the range of
+    /// the run.
     fn keep_rests(&mut self, all: ChunkRange, removed: ChunkRange, run: &PackedRun) {
         let rests = complement(all, removed.within(all));
         let mut columns = vec![Writer::new(); rests.len()];
@@ -312,7 +315,8 @@ impl ResultRuns {
     }
 }
 
-/// The position of `value` in `list`, which is appended if missing. Searches from the end, where recent values are.
+/// The position of `value` in `list`, which is appended if missing. Searches from the end, where
+/// recent values are.
 pub(super) fn position<T: PartialEq>(list: &mut Vec<T>, value: T) -> u32 {
     let found = list
         .iter()
@@ -324,8 +328,8 @@ pub(super) fn position<T: PartialEq>(list: &mut Vec<T>, value: T) -> u32 {
     found as u32
 }
 
-/// Returns the file's key in `files`, inserting the file if necessary, and adds `bundles` to its count. Searches from
-/// the end, like `position`.
+/// Returns the file's key in `files`, inserting the file if necessary, and adds `bundles` to its
+/// count. Searches from the end, like `position`.
 fn number(files: &mut BTreeMap<u32, BundleFile>, file: FileId, bundles: u32) -> u32 {
     if let Some((number, known)) = files.iter_mut().rev().find(|(_, known)| known.file == file) {
         known.bundles += bundles;

@@ -1,7 +1,7 @@
 //! Checks the jobs and results of `--cache`.
 //!
-//! Only workers compute and compare keys. The masters ensure that a reused result gives its job no file that the
-//! earlier jobs of its owner do not have.
+//! Only workers compute and compare keys. The masters ensure that a reused result gives its job no
+//! file that the earlier jobs of its owner do not have.
 
 use wire::job::JobSpec;
 use wire::result::Bundle;
@@ -31,7 +31,8 @@ impl State {
         Ok(())
     }
 
-    /// Refuses a batch whose results refer to files that it does not bring, unless they are of an earlier job.
+    /// Refuses a batch whose results refer to files that it does not bring, unless they are of an
+    /// earlier job.
     pub fn check_reused(&self, job: &AcceptedJob, results: &ResultBatch) -> Changed<()> {
         let is_of = |id: &JobId, bundle: &Bundle| {
             let has_it = |it: &AcceptedJob| {

@@ -1,7 +1,8 @@
-//! The encrypted secrets of accounts, and the key that encrypts them, itself encrypted for each master.
+//! The encrypted secrets of accounts, and the key that encrypts them, itself encrypted for each
+//! master.
 //!
-//! Nothing here can be decrypted without the secret key of a master (`core/secrets.rs`), so neither can a log or a
-//! snapshot.
+//! Nothing here can be decrypted without the secret key of a master (`core/secrets.rs`), so neither
+//! can a log or a snapshot.
 
 use std::collections::BTreeMap;
 
@@ -56,7 +57,8 @@ impl SecretTable {
         })
     }
 
-    /// Records shares of the key. The first key in the log stays: two leaders may each have made one.
+    /// Records shares of the key. The first key in the log stays: two leaders may each have made
+    /// one.
     pub(super) fn share_key(&mut self, key: KeyShares) -> Changed {
         if *self.key_hash.get_or_insert(key.key_hash) != key.key_hash {
             return Err(RequestOutcome::refused(

@@ -1,7 +1,8 @@
-//! Reserved containers. Each runs as a job that is placed on its node and restarted whenever it fails.
+//! Reserved containers. Each runs as a job that is placed on its node and restarted whenever it
+//! fails.
 //!
-//! The status messages in this file are stored in the ledger, so they are part of the replicated state. Masters that
-//! word them differently cannot run in one group.
+//! The status messages in this file are stored in the ledger, so they are part of the replicated
+//! state. Masters that word them differently cannot run in one group.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -25,8 +26,8 @@ const PORT_FIRST: u32 = 31_000;
 const SERVICE_WAIT_MS: u64 = 1_000;
 /// Time until a running container is certain to appear in its worker's heartbeats, in microseconds.
 const REPORTED_AFTER_US: u64 = 3_000_000;
-/// A container that has failed twice counts as failing for this long after its last failure, in microseconds. That is
-/// longer than the pause before its next start.
+/// A container that has failed twice counts as failing for this long after its last failure, in
+/// microseconds. That is longer than the pause before its next start.
 const FAILING_US: u64 = 15_000_000;
 const GIB: u64 = 1 << 30;
 

@@ -1,13 +1,16 @@
-//! What a worker may learn: the jobs that it serves while they are live, and the files that these jobs need.
+//! What a worker may learn: the jobs that it serves while they are live, and the files that these
+//! jobs need.
 //!
-//! `account` is the account whose invitation the worker used. Workers of the operators may serve all accounts.
+//! `account` is the account whose invitation the worker used. Workers of the operators may serve
+//! all accounts.
 
 use wire::{AccountId, FileId, JobId, NodeId};
 
 use super::{AcceptedJob, State};
 
 impl State {
-    /// True if the account's workers may run the job: it is the account's own, or was placed on one of them.
+    /// True if the account's workers may run the job: it is the account's own, or was placed on one
+    /// of them.
     pub fn serves(&self, account: AccountId, job: &AcceptedJob) -> bool {
         let is_own = |node: &NodeId| {
             self.nodes
@@ -29,8 +32,8 @@ impl State {
             .filter(move |job| self.serves(account, job))
     }
 
-    /// True if the account's workers serve this live job, or one that uses its results. The end of a reserved
-    /// container matters to them too, because they then delete its volumes.
+    /// True if the account's workers serve this live job, or one that uses its results. The end of
+    /// a reserved container matters to them too, because they then delete its volumes.
     pub fn is_job_needed(&self, account: AccountId, job: &AcceptedJob) -> bool {
         (job.is_live() || job.settings.port.is_some()) && self.serves(account, job)
             || self
@@ -38,8 +41,8 @@ impl State {
                 .any(|served| served.settings.uses.contains(&job.job))
     }
 
-    /// True if a live job that the account's workers serve needs this file: as an input, as a part of one, as a result
-    /// that it uses, or as the remains of an earlier attempt.
+    /// True if a live job that the account's workers serve needs this file: as an input, as a part
+    /// of one, as a result that it uses, or as the remains of an earlier attempt.
     pub fn is_file_needed(&self, account: AccountId, file: FileId) -> bool {
         let has_made = |job: &AcceptedJob| {
             job.remains.files.contains(&file)
@@ -59,8 +62,9 @@ impl State {
         })
     }
 
-    /// True if a tree among the job's inputs may show this file. A tree is only a list of hashes that anyone can write,
-    /// so the job's owner must be able to read the file, or else the account that shared the tree.
+    /// True if a tree among the job's inputs may show this file. A tree is only a list of hashes
+    /// that anyone can write, so the job's owner must be able to read the file, or else the account
+    /// that shared the tree.
     pub fn may_show(&self, job: &AcceptedJob, file: FileId) -> bool {
         let is_shared_by_reader = |sharing: &JobId| {
             let sharing = &self.jobs[sharing];

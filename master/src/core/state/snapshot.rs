@@ -1,6 +1,7 @@
 //! Encoding and decoding of the whole state.
 //!
-//! Values that can be derived from others are not encoded, so that a snapshot cannot contradict itself.
+//! Values that can be derived from others are not encoded, so that a snapshot cannot contradict
+//! itself.
 
 use ledger::Ledger;
 use wire::{DecodeError, Hash, NodeState, Reader, Record, Writer};
@@ -12,11 +13,13 @@ use super::limits::JobTallies;
 use super::node_index::NodeIndex;
 use super::timed_job::TimedJob;
 
-/// Upper bound of all counters. No cluster reaches it, and it leaves enough headroom that increments cannot overflow.
+/// Upper bound of all counters. No cluster reaches it, and it leaves enough headroom that
+/// increments cannot overflow.
 const COUNT_MAX: u64 = u64::MAX / 2;
 
 impl State {
-    /// The bytes of the state: its record, then the ledger in its own encoding. Equal states have equal bytes.
+    /// The bytes of the state: its record, then the ledger in its own encoding. Equal states have
+    /// equal bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut to = Writer::new();
         to.string(&self.to_record());
@@ -26,7 +29,8 @@ impl State {
         to.bytes
     }
 
-    /// Decodes a state. Fails if it is inconsistent, or has a field that this version does not know.
+    /// Decodes a state. Fails if it is inconsistent, or has a field that this version does not
+    /// know.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let from = &mut Reader::new(bytes);
         let mut state = Self::from_record(from.string()?)?;

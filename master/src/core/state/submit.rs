@@ -44,8 +44,8 @@ impl State {
         }
     }
 
-    /// Refuses a job that names unknown files or jobs, or has a per-chunk dependency on a job with a different array.
-    /// `earlier` contains the preceding jobs of the same request.
+    /// Refuses a job that names unknown files or jobs, or has a per-chunk dependency on a job with
+    /// a different array. `earlier` contains the preceding jobs of the same request.
     pub(super) fn check_submit(
         &self,
         submit: &Submit<'_>,
@@ -188,7 +188,8 @@ impl State {
             is_over_budget,
             ..
         } = &self.jobs[&job];
-        // It must not start before its fund and its budgets cover it, or without the time limit of its account.
+        // It must not start before its fund and its budgets cover it, or without the time limit of
+        // its account.
         let is_paid = payer.is_some();
         if is_paid || *is_over_budget || control.time_limit_ms != settings.limits.time_limit_ms {
             self.report_control(job, applied);
@@ -209,7 +210,8 @@ impl State {
         }
     }
 
-    /// The outcome of a `submit_job` whose uuid is in use, or belonged to a deleted job. `None` if the uuid is new.
+    /// The outcome of a `submit_job` whose uuid is in use, or belonged to a deleted job. `None` if
+    /// the uuid is new.
     pub fn known_job(&self, job: JobId, frame: &[u8]) -> Option<RequestOutcome> {
         if self.is_forgotten(job) {
             let detail = format!("job {job} has ended and was forgotten; submit it as a new job");

@@ -1,6 +1,7 @@
 //! The current attempt of each chunk of a job.
 //!
-//! Only chunks beyond their first attempt are stored, as ranges: a lost worker affects whole ranges.
+//! Only chunks beyond their first attempt are stored, as ranges: a lost worker affects whole
+//! ranges.
 
 use wire::ChunkRange;
 use wire::range_map::RangeMap;
@@ -14,8 +15,8 @@ pub struct Tries {
     /// Number of attempts that were lost with their worker.
     #[bilrost(2)]
     pub crashes: u32,
-    /// Number of attempts that ended through no fault of theirs: their worker was stopped, the engine could not
-    /// serve them, or they were requeued.
+    /// Number of attempts that ended through no fault of theirs: their worker was stopped, the
+    /// engine could not serve them, or they were requeued.
     #[bilrost(3)]
     pub stops: u32,
     /// The latest attempt that counts among the crashes, unless it was forgiven.

@@ -1,6 +1,7 @@
 //! The table of usage, and the budgets that are checked against it.
 //!
-//! The table has a row for each day, account, project and node. Old days are folded into months, so that it stays small.
+//! The table has a row for each day, account, project and node. Old days are folded into months, so
+//! that it stays small.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,8 @@ const NAMED_ROWS_MAX: usize = 100_000;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
 pub struct UsageKey {
-    /// Days since 1970. Before `UsageTable::folded_until`, the first day of a month stands for all of it.
+    /// Days since 1970. Before `UsageTable::folded_until`, the first day of a month stands for all
+    /// of it.
     #[bilrost(1)]
     pub day: u32,
     #[bilrost(2)]
@@ -185,7 +187,8 @@ impl UsageTable {
         self.budgets.retain(|key, _| key.holder != holder);
     }
 
-    /// The budget that keeps a job from starting chunks. Reserved containers are paid in advance, so they have none.
+    /// The budget that keeps a job from starting chunks. Reserved containers are paid in advance,
+    /// so they have none.
     pub fn obstacle(&self, job: &AcceptedJob) -> Option<BudgetRecord> {
         let holders = [job.owner]
             .into_iter()

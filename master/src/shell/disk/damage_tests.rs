@@ -1,5 +1,5 @@
-//! Damaged data directories: a start either restores all acknowledged data, or fails with an error that names the
-//! path.
+//! Damaged data directories: a start either restores all acknowledged data, or fails with an error
+//! that names the path.
 
 use std::collections::BTreeMap;
 use std::fs;

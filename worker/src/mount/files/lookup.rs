@@ -1,4 +1,5 @@
-//! Answers the kernel's lookups. Those of stored files by id, and of results that are not listed yet, wait for storage.
+//! Answers the kernel's lookups. Those of stored files by id, and of results that are not listed
+//! yet, wait for storage.
 
 use std::sync::Arc;
 use std::thread;
@@ -39,8 +40,8 @@ impl<K: Kernel> FileServer<K> {
         }
     }
 
-    /// Calls `then` once the entries of a directory are known, which is immediately for most directories. On failure,
-    /// `then` gets the error number to return to the program.
+    /// Calls `then` once the entries of a directory are known, which is immediately for most
+    /// directories. On failure, `then` gets the error number to return to the program.
     pub(in crate::mount) fn when_listed(
         self: &Arc<Self>,
         inode: u64,
@@ -52,8 +53,8 @@ impl<K: Kernel> FileServer<K> {
         }
         let server = self.clone();
         let then = self.waiting.add(reader, then, |then| then(Err(libc::EIO)));
-        // Use a new thread, so that this one can answer other programs meanwhile. If the thread cannot be started, the
-        // program gets an error.
+        // Use a new thread, so that this one can answer other programs meanwhile. If the thread
+        // cannot be started, the program gets an error.
         let started = thread::Builder::new()
             .name("listing".into())
             .spawn(move || {

@@ -25,8 +25,8 @@ fn file(path: &[u8], number: u8) -> PublishedInput {
     }
 }
 
-/// A tree with a small file, a large one, an empty one, a symbolic link, and a directory that contains the small
-/// file again.
+/// A tree with a small file, a large one, an empty one, a symbolic link, and a directory that
+/// contains the small file again.
 fn a_tree() -> InputTree {
     let mut to = TreeWriter::new(50);
     let pack = to.add_stored(Hash([8; 32]), 30);

@@ -1,8 +1,9 @@
 //! The cache of input files, and of the results that this worker has uploaded.
 //!
-//! Only files that are open or about to be used are pinned. When the cache exceeds its quota, or its disk gets short of
-//! space, the other files are evicted, and are fetched again if a program opens them. If that is not enough, the oldest
-//! blocks of the files that are being read are dropped. So a job can read far more than the disk holds.
+//! Only files that are open or about to be used are pinned. When the cache exceeds its quota, or
+//! its disk gets short of space, the other files are evicted, and are fetched again if a program
+//! opens them. If that is not enough, the oldest blocks of the files that are being read are
+//! dropped. So a job can read far more than the disk holds.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
@@ -25,7 +26,8 @@ const EVICT_SIZE_MIN: u64 = 64 * MIB as u64;
 /// Number of times that opening a file is tried if the file keeps changing.
 const OPEN_TRIES_MAX: u32 = 4;
 
-/// Number of recently fetched blocks that are never dropped. It covers what is fetched ahead of a few readers.
+/// Number of recently fetched blocks that are never dropped. It covers what is fetched ahead of a
+/// few readers.
 const BLOCKS_KEPT_MIN: usize = 48;
 
 /// How much space the cache may use.
@@ -52,7 +54,8 @@ struct CacheState {
     needed: BTreeMap<JobId, BTreeSet<FileId>>,
     /// The files that are pinned for a job because they cannot be fetched again.
     kept: BTreeMap<JobId, BTreeSet<FileId>>,
-    /// Files that a thread needs completely, once for each such thread. Their blocks are not dropped.
+    /// Files that a thread needs completely, once for each such thread. Their blocks are not
+    /// dropped.
     awaited: Vec<FileId>,
     /// The blocks of large files that were fetched, the oldest first.
     filled: VecDeque<(Weak<Cached>, u64)>,
@@ -60,7 +63,8 @@ struct CacheState {
 }
 
 impl Cache {
-    /// Opens the cache that an earlier process left, and evicts files until it fits into its limits.
+    /// Opens the cache that an earlier process left, and evicts files until it fits into its
+    /// limits.
     pub(crate) fn new(store: Store, limits: CacheLimits) -> Result<Self, StoreError> {
         store.empty_trash(std::time::Duration::ZERO)?;
         store.limit_preallocation(limits.size_max / 4);
@@ -91,8 +95,8 @@ impl Cache {
         self.limits.size_max
     }
 
-    /// Returns true if the cache has the complete file. A file that may have been changed is hashed again, and
-    /// removed if it is wrong.
+    /// Returns true if the cache has the complete file. A file that may have been changed is hashed
+    /// again, and removed if it is wrong.
     pub(crate) fn holds(&self, file: FileId, hash: Option<Hash>) -> bool {
         if let Some(borrowed) = self.store.borrowed(file) {
             return hash.is_none() || borrowed.hash() == hash;
@@ -167,8 +171,8 @@ impl Cache {
         count
     }
 
-    /// Copies a file that this worker has uploaded, unless it can be read in place or there is no room for it. Like a
-    /// fetched file, it is verified and not synced.
+    /// Copies a file that this worker has uploaded, unless it can be read in place or there is no
+    /// room for it. Like a fetched file, it is verified and not synced.
     pub(crate) fn keep_upload(
         &self,
         file: FileId,
@@ -193,7 +197,8 @@ impl Cache {
         copied
     }
 
-    /// Evicts files so that an upload fits on the disk. Returns false if it does not, or would displace too much.
+    /// Evicts files so that an upload fits on the disk. Returns false if it does not, or would
+    /// displace too much.
     fn make_room_for_upload(&self, length: u64) -> bool {
         let lacking = || {
             self.limits
@@ -235,7 +240,8 @@ impl Cache {
         self.store.seal(&cached).map(drop).map_err(io::Error::other)
     }
 
-    /// Records that a job may read a file, so that fetching it is not canceled. It may still be evicted.
+    /// Records that a job may read a file, so that fetching it is not canceled. It may still be
+    /// evicted.
     pub(crate) fn need_for(&self, job: JobId, file: FileId) {
         self.state().needed.entry(job).or_default().insert(file);
     }
@@ -275,8 +281,8 @@ impl Cache {
         self.evict(&mut state);
     }
 
-    /// Calls `place` with the path of the cached file. Returns false if the file is missing or may have changed. The
-    /// caller must then discard whatever `place` read.
+    /// Calls `place` with the path of the cached file. Returns false if the file is missing or may
+    /// have changed. The caller must then discard whatever `place` read.
     fn place(&self, file: FileId, place: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<bool> {
         let known = self
             .store
@@ -305,8 +311,8 @@ impl Cache {
         Err(io::Error::other("the file keeps changing"))
     }
 
-    /// Frees some space: evicts files that are not in use, or else drops old blocks. Returns false if that is not
-    /// possible.
+    /// Frees some space: evicts files that are not in use, or else drops old blocks. Returns false
+    /// if that is not possible.
     pub(crate) fn give_way(&self) -> bool {
         let mut state = self.state();
         let gone = state.quota.make_room(EVICT_SIZE_MIN);

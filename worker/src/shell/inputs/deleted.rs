@@ -1,7 +1,7 @@
 //! Removes the files that were deleted from the cluster from the cache.
 //!
-//! Nothing records which worker has cached which file, so each worker asks the masters: at its start, and then at an
-//! interval.
+//! Nothing records which worker has cached which file, so each worker asks the masters: at its
+//! start, and then at an interval.
 
 use std::io;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use super::cache::Cache;
 use super::masters::MasterQueries;
 use crate::mount::Mount;
 
-/// Time from listing the cached files to asking about them. A result that was just uploaded is recorded meanwhile.
+/// Time from listing the cached files to asking about them. A result that was just uploaded is
+/// recorded meanwhile.
 const RECORD_TIME: Duration = Duration::from_secs(30);
 
 /// Starts the thread that does this.

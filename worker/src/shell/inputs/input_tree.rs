@@ -1,7 +1,7 @@
 //! Copies input trees from the cache to a directory. Used when inputs are not mounted.
 //!
-//! Files get the modification times stored in the tree, because programs compare them: Python recompiles a module if
-//! its source does not have the recorded time.
+//! Files get the modification times stored in the tree, because programs compare them: Python
+//! recompiles a module if its source does not have the recorded time.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -59,8 +59,8 @@ impl<O: FnMut(&TreeFile) -> Result<File, InputError>> WriteTree for CacheReader<
     }
 
     fn write_piece(&mut self, bytes: &[u8], entry: &Entry, to: &DirectoryEntry) -> io::Result<()> {
-        // A process forked meanwhile would inherit the open file, and a file that is open for writing cannot be
-        // executed.
+        // A process forked meanwhile would inherit the open file, and a file that is open for
+        // writing cannot be executed.
         let _gate = entry.is_executable().then(|| lock(self.gate));
         write_entry(bytes, entry, to)
     }

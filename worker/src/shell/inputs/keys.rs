@@ -1,7 +1,8 @@
 //! The keys of `--cache`: a hash of everything that a chunk's program gets from its job.
 //!
-//! A key has contents, never times or the ids of trees and stored files, so equal work has the same key in any job. Each
-//! part has a name and a length, so that different parts never give the same bytes.
+//! A key has contents, never times or the ids of trees and stored files, so equal work has the same
+//! key in any job. Each part has a name and a length, so that different parts never give the same
+//! bytes.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -27,9 +28,11 @@ use crate::supply::InputError;
 pub(crate) struct JobKeys {
     /// Hash of the parts that all chunks share.
     shared: Hash,
-    /// For each row of a listed or stored factor that equals earlier ones: how many. By factor and position.
+    /// For each row of a listed or stored factor that equals earlier ones: how many. By factor and
+    /// position.
     repeats: BTreeMap<(usize, u64), u64>,
-    /// The outputs of the finished chunks of the earlier jobs; `None` = the chunk has written nothing.
+    /// The outputs of the finished chunks of the earlier jobs; `None` = the chunk has written
+    /// nothing.
     pub(super) earlier: BTreeMap<Hash, Option<Bundle>>,
 }
 
@@ -299,7 +302,8 @@ impl Stager {
         keys: &mut BTreeMap<Hash, Option<Bundle>>,
     ) -> Result<(), InputError> {
         let job = self.masters()?.job(id)?;
-        // The answer does not say which files are lost, and a result in one of them would never be made again.
+        // The answer does not say which files are lost, and a result in one of them would never be
+        // made again.
         if job.files_lost > 0 {
             return Ok(());
         }

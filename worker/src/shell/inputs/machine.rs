@@ -1,5 +1,5 @@
-//! Checks that this machine can run the software that a job brings along. Otherwise a program might start, and silently
-//! use other software.
+//! Checks that this machine can run the software that a job brings along. Otherwise a program might
+//! start, and silently use other software.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,5 @@
-//! Lets helper threads query the masters about jobs and their results. The main loop forwards the queries.
+//! Lets helper threads query the masters about jobs and their results. The main loop forwards the
+//! queries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,7 +60,8 @@ pub(crate) struct MasterQuestion {
 /// Unanswered queries, by number.
 pub(crate) type OpenQuestions = BTreeMap<u64, AnswerSender>;
 
-/// The handle through which a helper thread sends queries. Its methods wait until the masters have answered.
+/// The handle through which a helper thread sends queries. Its methods wait until the masters have
+/// answered.
 #[derive(Clone)]
 pub(crate) struct MasterQueries {
     questions: Outbox<MasterQuestion>,
@@ -105,8 +107,8 @@ impl MasterQueries {
         Ok(records.pop().filter(|record| record.chunk == chunk))
     }
 
-    /// Returns the segments (archived chunk records) of a job, starting with the one that contains chunk `first`. The
-    /// query also makes the masters write any segments that are still missing.
+    /// Returns the segments (archived chunk records) of a job, starting with the one that contains
+    /// chunk `first`. The query also makes the masters write any segments that are still missing.
     pub(crate) fn segments(
         &self,
         job: JobId,

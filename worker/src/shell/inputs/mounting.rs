@@ -1,8 +1,8 @@
 //! Mounts inputs, and detects runs that may have read wrong data.
 //!
-//! A read from the mount can fail, the mount can disappear while programs run, and the kernel reads some files
-//! directly, without the worker's checks. Therefore, when a run ends, the shell first checks whether the run may have
-//! missed an input or read wrong data.
+//! A read from the mount can fail, the mount can disappear while programs run, and the kernel reads
+//! some files directly, without the worker's checks. Therefore, when a run ends, the shell first
+//! checks whether the run may have missed an input or read wrong data.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -74,8 +74,8 @@ impl Drop for Mounted {
 }
 
 impl Shell {
-    /// Reports to the core the runs that may have missed an input or read wrong data. Called before the `ended` runs
-    /// are reported.
+    /// Reports to the core the runs that may have missed an input or read wrong data. Called before
+    /// the `ended` runs are reported.
     pub(crate) fn check_inputs(
         &mut self,
         ended: &[(SlotIndex, SlotEvent)],

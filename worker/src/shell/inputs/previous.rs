@@ -1,6 +1,7 @@
 //! Restores the files that earlier attempts of a chunk have left, for `/zg/prev`.
 //!
-//! Their names come from other workers, so they are written beneath a directory handle, and no link is followed.
+//! Their names come from other workers, so they are written beneath a directory handle, and no link
+//! is followed.
 
 use std::fs::{self, FileTimes, Permissions};
 use std::io::{Seek, SeekFrom};

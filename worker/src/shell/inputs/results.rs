@@ -26,7 +26,8 @@ use crate::supply::InputError;
 const SEAL_PAUSE: StdDuration = StdDuration::from_millis(50);
 
 impl Stager {
-    /// Returns the results of other jobs that all chunks of this job get, or those that only `chunk` gets.
+    /// Returns the results of other jobs that all chunks of this job get, or those that only
+    /// `chunk` gets.
     pub(crate) fn result_files(
         &self,
         job: &JobDetails,
@@ -165,7 +166,8 @@ impl Stager {
         Ok(InputFile::of_tree(compose(outputs, &reader)?, place_of(to)))
     }
 
-    /// Returns one directory with the files of all finished chunks. Fails if two chunks differ at the same path.
+    /// Returns one directory with the files of all finished chunks. Fails if two chunks differ at
+    /// the same path.
     fn merged_results(&self, job: &JobRecord, to: &[u8]) -> Result<InputFile, InputError> {
         let mut bundles = BTreeMap::new();
         self.for_each_record(job.job, |record| {
@@ -215,7 +217,8 @@ impl Stager {
         self.tree_of(&merged.into_values().collect::<Vec<Placed>>(), to)
     }
 
-    /// Calls `visit` with the record of each chunk of a job, in any order. One that is just being archived comes twice.
+    /// Calls `visit` with the record of each chunk of a job, in any order. One that is just being
+    /// archived comes twice.
     pub(super) fn for_each_record(
         &self,
         job: JobId,
@@ -277,7 +280,8 @@ impl Stager {
         record.ok_or_else(|| format!("the record of chunk {chunk} is missing").into())
     }
 
-    /// Returns an input with all results of an array. They are listed only when a program accesses them.
+    /// Returns an input with all results of an array. They are listed only when a program accesses
+    /// them.
     fn array_results(
         &self,
         masters: &MasterQueries,
@@ -322,7 +326,8 @@ impl Stager {
     }
 }
 
-/// Splits a path in the results of an array into the number of a chunk and the path below its directory.
+/// Splits a path in the results of an array into the number of a chunk and the path below its
+/// directory.
 fn split_chunk_number(path: &[u8]) -> Result<(u64, &[u8]), InputError> {
     let (chunk, below) = match path.iter().position(|byte| *byte == b'/') {
         Some(at) => (&path[..at], &path[at + 1..]),

@@ -1,4 +1,5 @@
-//! Fetches the secrets of jobs from the masters. They stay in memory only, and only until their programs have started.
+//! Fetches the secrets of jobs from the masters. They stay in memory only, and only until their
+//! programs have started.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -12,7 +13,8 @@ use crate::lock;
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::supply::InputError;
 
-/// Time for which the values of a job serve further chunks. A changed or removed secret takes effect after it.
+/// Time for which the values of a job serve further chunks. A changed or removed secret takes
+/// effect after it.
 const KEPT_MAX: Duration = Duration::from_secs(10);
 
 /// The values of each job, with the time at which the main loop first saw them.

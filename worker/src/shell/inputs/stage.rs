@@ -1,7 +1,8 @@
-//! Staging: fetches a job's program, inputs and container image on helper threads before its first chunk starts.
+//! Staging: fetches a job's program, inputs and container image on helper threads before its first
+//! chunk starts.
 //!
-//! Inputs are stored in the cache, which verifies them, and the mount shows them from there. Without a mount, they are
-//! copied to the job's directory.
+//! Inputs are stored in the cache, which verifies them, and the mount shows them from there.
+//! Without a mount, they are copied to the job's directory.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -49,8 +50,8 @@ pub(crate) const JOB_STAGERS: usize = 2;
 pub(crate) const RUN_STAGERS: usize = 4;
 /// Jobs that may wait for a stager. The core keeps no more jobs than that.
 const ORDERS_MAX: usize = crate::core::JOBS_MAX;
-/// Maximum total size of the inputs that are fetched before the job's first chunk starts, in bytes. The rest is fetched
-/// while the job runs.
+/// Maximum total size of the inputs that are fetched before the job's first chunk starts, in bytes.
+/// The rest is fetched while the job runs.
 const AWAITED_TOTAL_MAX: u64 = 64 * MIB as u64;
 /// Bytes of a piece that are fetched at once while it is copied.
 const COPY_SIZE: u64 = 16 * BLOCK_SIZE as u64;
@@ -61,7 +62,8 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) enum StageOrder {
     /// Prepare the files that all runs of a job share. They run at this sandbox level.
     Job(Arc<JobDetails>, SandboxLevel),
-    /// Prepare the files of a run: its row, its own inputs, the files left by earlier attempts, and its secrets.
+    /// Prepare the files of a run: its row, its own inputs, the files left by earlier attempts, and
+    /// its secrets.
     Run(Box<ChunkRun>),
 }
 
@@ -185,7 +187,8 @@ impl StagingContext {
 /// One stager thread.
 pub(crate) struct Stager {
     pub(crate) context: StagingContext,
-    /// The id under which files are needed in the cache: the job's id, or `ChunkRun::inputs` for a run's own inputs.
+    /// The id under which files are needed in the cache: the job's id, or `ChunkRun::inputs` for a
+    /// run's own inputs.
     pub(crate) job: JobId,
 }
 
@@ -320,8 +323,8 @@ impl Stager {
         }
     }
 
-    /// Refuses a stored tree or listing that names files which the job's owner may not read. Anyone can write one, and
-    /// the cache holds the files of all accounts.
+    /// Refuses a stored tree or listing that names files which the job's owner may not read. Anyone
+    /// can write one, and the cache holds the files of all accounts.
     pub(super) fn check_tree(&self, job: &JobDetails, input: &InputFile) -> Result<(), InputError> {
         // Operators may read every file.
         let is_of_account = job.user_id.is_some_and(|id| id != USER_ID_FIRST);
@@ -367,8 +370,8 @@ impl Stager {
         )
     }
 
-    /// Publishes the inputs in the mount. Waits until small ones are fetched; larger ones are fetched when they are
-    /// read.
+    /// Publishes the inputs in the mount. Waits until small ones are fetched; larger ones are
+    /// fetched when they are read.
     fn publish(
         &self,
         job: &JobDetails,
@@ -388,7 +391,8 @@ impl Stager {
             let is_awaited = length <= AWAITED_SIZE_MAX && spend(&mut awaited_budget, length);
             pins.push(is_awaited.then(|| CachePin::new(cache, file)));
             cache.need_for(self.job, file);
-            // A tree that was composed here is not stored, and a piece may be a small part of its file.
+            // A tree that was composed here is not stored, and a piece may be a small part of its
+            // file.
             let is_stored = input.tree.is_none() && input.file_length != Some(0);
             let is_whole =
                 is_stored && (input.file_length.is_some() || input.address.piece.is_none());
@@ -462,8 +466,8 @@ impl Stager {
             });
         }
 
-        // If no storage node has the file, fail now rather than when a program reads it. A file of unknown length may be
-        // of any size.
+        // If no storage node has the file, fail now rather than when a program reads it. A file of
+        // unknown length may be of any size.
         let need = if is_awaited && input.file_length.is_some() {
             NeededData::Whole
         } else {
@@ -492,8 +496,8 @@ impl Stager {
         })
     }
 
-    /// Fails for good if this worker could not provide so many bytes even with nothing else to do, and for now if the
-    /// space is taken by other runs.
+    /// Fails for good if this worker could not provide so many bytes even with nothing else to do,
+    /// and for now if the space is taken by other runs.
     pub(crate) fn check_room(&self, what: &str, needed: u64) -> Result<(), InputError> {
         let StagingContext {
             directory,
@@ -543,7 +547,8 @@ impl Stager {
         Ok(bytes)
     }
 
-    /// Fetches the whole file into the cache unless it is there, and opens it. It stays readable if it is evicted.
+    /// Fetches the whole file into the cache unless it is there, and opens it. It stays readable if
+    /// it is evicted.
     pub(super) fn open_whole(&self, file: FileId, hash: Option<Hash>) -> Result<File, InputError> {
         let cache = &self.context.cache;
         cache.with_all_blocks(file, || {
@@ -559,7 +564,8 @@ impl Stager {
         })
     }
 
-    /// Waits until the cache has the required part of the file, and returns the length of the whole file.
+    /// Waits until the cache has the required part of the file, and returns the length of the whole
+    /// file.
     fn fetch(
         &self,
         file: FileId,
@@ -578,7 +584,8 @@ impl Stager {
         )?)
     }
 
-    /// Copies a range of a stored file. The rest of the file need not be cached, nor all of the range at once.
+    /// Copies a range of a stored file. The rest of the file need not be cached, nor all of the
+    /// range at once.
     pub(crate) fn copy_range(
         &self,
         wanted: Wanted,
@@ -628,7 +635,8 @@ impl Stager {
             .fetch(self.job, file, || self.open_whole(file, hash))
     }
 
-    /// Writes a program that came as bytes, in the request or as a stored file, under the name of its first argument.
+    /// Writes a program that came as bytes, in the request or as a stored file, under the name of
+    /// its first argument.
     fn write_program(&self, job: &JobDetails) -> Result<(), InputError> {
         let position = job.spec.inputs.program.map(|position| position as usize);
         let input =
@@ -647,8 +655,8 @@ impl Stager {
         };
 
         let (offset, length) = input.piece.unwrap_or((0, u64::MAX));
-        // Copy the program instead of running it from the mount: a process cannot be killed while it waits for its
-        // first page.
+        // Copy the program instead of running it from the mount: a process cannot be killed while
+        // it waits for its first page.
         let mut cached = self.open_whole(file, (!input.hash.is_nil()).then_some(input.hash))?;
         cached.seek(SeekFrom::Start(offset))?;
         Ok(self.write_file(&to, 0o755, program_time(), |to| {

@@ -1,9 +1,11 @@
-//! Volumes of reservations: directories of limited size that containers share, and that outlive them.
+//! Volumes of reservations: directories of limited size that containers share, and that outlive
+//! them.
 //!
-//! `volumes/<reservation>-<workload>/` contains a file system image of the reserved size (`disk`), its mount point
-//! (`data`), and a file with the end time of the reservation and the jobs that use the volume (`users`). The volume is
-//! deleted when one of these jobs is canceled, which happens when the reservation ends, or when the end time has passed
-//! and none of them is live. A reservation may have been extended beyond that time.
+//! `volumes/<reservation>-<workload>/` contains a file system image of the reserved size (`disk`),
+//! its mount point (`data`), and a file with the end time of the reservation and the jobs that use
+//! the volume (`users`). The volume is deleted when one of these jobs is canceled, which happens
+//! when the reservation ends, or when the end time has passed and none of them is live. A
+//! reservation may have been extended beyond that time.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -68,7 +70,8 @@ fn volume_of(at: &Path) -> &Path {
     at.parent().expect("it is in the directory of the volume")
 }
 
-/// Records the end of the reservation, in microseconds since 1970, and adds a job to the volume's users.
+/// Records the end of the reservation, in microseconds since 1970, and adds a job to the volume's
+/// users.
 fn note_user(at: &Path, job: JobId, until: WallTime) -> Result<(), VolumeError> {
     let users = volume_of(at).join("users");
     let before = fs::read_to_string(&users).unwrap_or_else(|_| format!("{}\n", until.0));
@@ -90,7 +93,8 @@ fn make(at: &Path, size: u64) -> Result<(), VolumeError> {
     let disk = volume.join("disk");
     if !disk.exists() {
         let new = volume.join("disk.new");
-        // Allocate the whole file now, so that filling the volume later takes no disk space from others.
+        // Allocate the whole file now, so that filling the volume later takes no disk space from
+        // others.
         let allocated = File::create(&new).map_err(failed)?;
         fallocate(&allocated, FallocateFlags::empty(), 0, size)
             .map_err(|errno| failed(errno.into()))?;
@@ -155,8 +159,8 @@ pub(crate) fn sweep(directory: Directory, masters: MasterQueries) -> io::Result<
             .next()
             .and_then(|until| until.parse().ok())
             .is_some_and(|until| WallTime(until) < clock.wall());
-        // A container may exit before its reservation ends, so only a canceled job counts. If the query fails, the
-        // volume is kept.
+        // A container may exit before its reservation ends, so only a canceled job counts. If the
+        // query fails, the volume is kept.
         let is_canceled = |job: JobId| {
             masters
                 .job(job)
@@ -176,8 +180,8 @@ pub(crate) fn sweep(directory: Directory, masters: MasterQueries) -> io::Result<
         loop {
             for volume in list(&directory).filter(|volume| has_ended(volume)) {
                 let _ = unmount(volume.join("data"), UnmountFlags::DETACH);
-                // Truncate the image: containers started since it was mounted hold a copy of the mount, which would
-                // keep its disk space in use.
+                // Truncate the image: containers started since it was mounted hold a copy of the
+                // mount, which would keep its disk space in use.
                 let _ = File::options()
                     .write(true)
                     .open(volume.join("disk"))

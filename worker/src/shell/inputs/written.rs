@@ -1,7 +1,7 @@
 //! Writes inputs to the worker's disk. Used when they are not mounted.
 //!
-//! What many chunks or jobs share is written once, and then linked: the inputs of a job into the directory of each chunk
-//! that has inputs of its own, and software into the directory of each job.
+//! What many chunks or jobs share is written once, and then linked: the inputs of a job into the
+//! directory of each chunk that has inputs of its own, and software into the directory of each job.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, FileTimes, Permissions};
@@ -29,13 +29,14 @@ use crate::supply::{CachePin, InputError};
 /// Number of software trees that are kept for later jobs.
 const SOFTWARE_KEPT_MAX: usize = 16;
 
-/// The directories of the software that was written, the least recently used first. Jobs have links to their files, so
-/// they can be deleted at any time.
+/// The directories of the software that was written, the least recently used first. Jobs have links
+/// to their files, so they can be deleted at any time.
 #[derive(Debug, Default)]
 pub(crate) struct WrittenSoftware(Mutex<VecDeque<PathBuf>>);
 
 impl WrittenSoftware {
-    /// Passes all directories to `discard`, unless one is being written. Returns false if there are none.
+    /// Passes all directories to `discard`, unless one is being written. Returns false if there are
+    /// none.
     pub(crate) fn give_way(&self, mut discard: impl FnMut(&Path)) -> bool {
         let Ok(mut kept) = self.0.try_lock() else {
             return false;
@@ -167,7 +168,8 @@ impl Stager {
         Ok(())
     }
 
-    /// Reads an input that is a tree. If it is the listing of an array's results, returns the listing too.
+    /// Reads an input that is a tree. If it is the listing of an array's results, returns the
+    /// listing too.
     fn whole_tree(
         &self,
         input: &InputFile,
@@ -243,8 +245,8 @@ impl Stager {
         modified: EntryTime,
         write: impl FnOnce(&mut File) -> io::Result<()>,
     ) -> io::Result<()> {
-        // A process forked meanwhile would inherit the open file, and a file that is open for writing cannot be
-        // executed.
+        // A process forked meanwhile would inherit the open file, and a file that is open for
+        // writing cannot be executed.
         let _gate = (mode & 0o111 != 0).then(|| lock(&self.context.gate));
         let mut file = to.create_file(0o600)?;
         write(&mut file)?;
@@ -257,7 +259,8 @@ fn finish_file(file: &File, mode: u32, modified: EntryTime) -> io::Result<()> {
     file.set_times(FileTimes::new().set_modified(content::entry_time(modified)))
 }
 
-/// Creates the directories of a relative path, in place of any link or file. No program can reach `root` yet.
+/// Creates the directories of a relative path, in place of any link or file. No program can reach
+/// `root` yet.
 fn make_directories(root: &Path, path: &Path) -> io::Result<()> {
     let mut at = root.to_owned();
     for name in path {
@@ -299,7 +302,8 @@ fn link_tree(from: &Path, to: &Path) -> io::Result<()> {
     directory.set_times(FileTimes::new().set_modified(metadata.modified()?))
 }
 
-/// Makes the copy of a job's standard input read-only. All chunks share it, and could open it again for writing.
+/// Makes the copy of a job's standard input read-only. All chunks share it, and could open it again
+/// for writing.
 fn protect_standard_input(job: &JobDetails, staged: &Path) -> io::Result<()> {
     let Some(input) = job
         .spec
@@ -309,9 +313,11 @@ fn protect_standard_input(job: &JobDetails, staged: &Path) -> io::Result<()> {
     else {
         return Ok(());
     };
-    // The path has no link in it: a job's standard input is a file, and the directories above it were made for it.
+    // The path has no link in it: a job's standard input is a file, and the directories above it
+    // were made for it.
     let path = staged.join(as_path(&place_of(&input.path)));
-    // A file among the visible inputs belongs to the user, who may change it in the working directory.
+    // A file among the visible inputs belongs to the user, who may change it in the working
+    // directory.
     if input.path.starts_with(RESERVED_PATH) {
         std::os::unix::fs::lchown(&path, Some(rustix::process::geteuid().as_raw()), None)?;
         fs::set_permissions(&path, Permissions::from_mode(0o444))?;

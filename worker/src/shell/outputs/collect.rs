@@ -1,7 +1,9 @@
-//! Collects the outputs of a run from its slot: the streams directly, and the files through the packer.
+//! Collects the outputs of a run from its slot: the streams directly, and the files through the
+//! packer.
 //!
-//! The slot stays occupied until its packer has ended. Long streams are renamed into the outbox, and short ones are
-//! read into memory. A run that has left no files needs no packer: it costs a few checks and no change on disk.
+//! The slot stays occupied until its packer has ended. Long streams are renamed into the outbox,
+//! and short ones are read into memory. A run that has left no files needs no packer: it costs a
+//! few checks and no change on disk.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -71,8 +73,8 @@ impl Shell {
         }
     }
 
-    /// Uploads the outputs that a running program has written so far, using `save` as their run number. Unchanged
-    /// streams are skipped unless output files are saved too.
+    /// Uploads the outputs that a running program has written so far, using `save` as their run
+    /// number. Unchanged streams are skipped unless output files are saved too.
     pub(crate) fn save(&mut self, index: SlotIndex, save: u64, has_files: bool) {
         let slot = self.runs.slots.at(index);
         let current = slot
@@ -160,8 +162,8 @@ impl Shell {
         }
     }
 
-    /// Moves the outputs of the slot's run to the outbox, and frees the slot. `packed` is `None` if no packer was
-    /// needed, and an error if none could be started.
+    /// Moves the outputs of the slot's run to the outbox, and frees the slot. `packed` is `None` if
+    /// no packer was needed, and an error if none could be started.
     fn finish_collecting(&mut self, index: SlotIndex, packed: Option<Result<(), PackError>>) {
         let read_size_max = if self.outputs.outbox_memory < OUTBOX_MEMORY_MAX {
             READ_SIZE_MAX
@@ -170,8 +172,8 @@ impl Shell {
         };
 
         let slot = self.runs.slots.at(index);
-        // The packer deletes large files below the overlay, and may leave nothing to clean. The same overlay would
-        // still show those files, and the next program would write into them.
+        // The packer deletes large files below the overlay, and may leave nothing to clean. The
+        // same overlay would still show those files, and the next program would write into them.
         slot.changes += u64::from(packed.is_some());
         let current = slot.current.take().expect("the slot has a run");
         let run = current.run.id;
@@ -191,8 +193,8 @@ impl Shell {
     }
 }
 
-/// Selects what the packer takes from a slot. Returns `None` if there is nothing to take. `is_untouched` means that the
-/// program left no files in the slot.
+/// Selects what the packer takes from a slot. Returns `None` if there is nothing to take.
+/// `is_untouched` means that the program left no files in the slot.
 pub(crate) fn scope_of(
     slot: &Path,
     is_untouched: bool,
@@ -294,7 +296,8 @@ pub(crate) fn pack_order(
     })
 }
 
-/// Takes the streams of a run that has ended. Those up to `read_size_max` bytes are read into memory.
+/// Takes the streams of a run that has ended. Those up to `read_size_max` bytes are read into
+/// memory.
 pub(crate) fn collect_streams(
     slot: &Path,
     current: &CurrentRun,
@@ -339,7 +342,8 @@ pub(crate) fn collect_streams(
         match take_stream(name, length) {
             Ok(taken) => *piece = taken,
             Err(error) => {
-                // Most likely the disk is full. The chunk must not count as successful without its outputs.
+                // Most likely the disk is full. The chunk must not count as successful without its
+                // outputs.
                 tracing::error!(run = current.run.id, %error, "cannot collect outputs");
                 outputs.failure = Some(format!("cannot collect the outputs: {error}"));
             }

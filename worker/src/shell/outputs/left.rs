@@ -1,8 +1,9 @@
-//! Runs interrupted by the death of the worker. After a restart, the worker collects their outputs from the slots.
+//! Runs interrupted by the death of the worker. After a restart, the worker collects their outputs
+//! from the slots.
 //!
-//! `slot/<n>/run` identifies the run in a slot. New runs are recorded only about once a second, so most short runs
-//! cause no write. The file is read only after a restart. A power failure may lose it, along with the program's latest
-//! output.
+//! `slot/<n>/run` identifies the run in a slot. New runs are recorded only about once a second, so
+//! most short runs cause no write. The file is read only after a restart. A power failure may lose
+//! it, along with the program's latest output.
 
 use std::fs::{self, File};
 use std::io;
@@ -58,7 +59,8 @@ impl RunRecord {
         let run = &current.run;
         let mut outputs = run.job.spec.outputs.clone();
         outputs.patterns = run.output_patterns();
-        // If the job has its own working directory on the machine, its outputs stay there and need not be collected.
+        // If the job has its own working directory on the machine, its outputs stay there and need
+        // not be collected.
         if run.job.spec.host.cwd.is_some() {
             outputs.patterns.clear();
         }
@@ -124,8 +126,8 @@ fn read(slot: &Path, number: u64) -> Result<Option<(CurrentRun, WallTime)>, Deco
     )))
 }
 
-/// Returns the runs that the earlier process of this worker left, which are numbered from 1. For each of them, a thread
-/// sends the outputs to `done`. All slots of that process are deleted.
+/// Returns the runs that the earlier process of this worker left, which are numbered from 1. For
+/// each of them, a thread sends the outputs to `done`. All slots of that process are deleted.
 pub(crate) fn collect_left(
     directory: &Directory,
     limits: OutputLimits,

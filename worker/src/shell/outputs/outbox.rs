@@ -1,8 +1,9 @@
 //! Holds the outputs of runs until they are confirmed, and turns them into bundles.
 //!
-//! A bundle consists of an index of the outputs, standard output, standard error, and the contents of the output files.
-//! The files come from the run's pack (`crates/sandbox/src/pack.rs`), so only names that the worker has chosen are opened here. Notes
-//! at the end of standard error list what was not kept.
+//! A bundle consists of an index of the outputs, standard output, standard error, and the contents
+//! of the output files. The files come from the run's pack (`crates/sandbox/src/pack.rs`), so only
+//! names that the worker has chosen are opened here. Notes at the end of standard error list what
+//! was not kept.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -163,7 +164,8 @@ impl RunOutputs {
         self.without_files(why, output_size_max)
     }
 
-    /// A bundle with only the beginning of each stream. `why` is added as a note that explains the truncation.
+    /// A bundle with only the beginning of each stream. `why` is added as a note that explains the
+    /// truncation.
     pub(crate) fn bundle_heads(&self, why: String) -> PackedOutputs {
         self.without_files(why, HEADS_SIZE_MAX)
     }
@@ -180,7 +182,8 @@ impl RunOutputs {
         )
     }
 
-    /// Builds the bundle. `stdout` is the hash of standard output, or `None` if the index is left out.
+    /// Builds the bundle. `stdout` is the hash of standard output, or `None` if the index is left
+    /// out.
     fn assemble(
         &self,
         manifest: PackManifest,
@@ -269,7 +272,8 @@ impl RunOutputs {
     }
 }
 
-/// Returns how many bytes of standard output and error fit into `size_max`, and adds a note for each truncated stream.
+/// Returns how many bytes of standard output and error fit into `size_max`, and adds a note for
+/// each truncated stream.
 fn fit_streams(
     stdout_length: u64,
     stderr_length: u64,

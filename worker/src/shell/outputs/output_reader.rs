@@ -122,8 +122,8 @@ fn empty(answer: &OutputRead, node: NodeId) -> Vec<u8> {
     .frame(node, b"")
 }
 
-/// Returns the length of a spool file and its bytes from `offset` on. A program may replace the file: anything but a
-/// regular file counts as empty.
+/// Returns the length of a spool file and its bytes from `offset` on. A program may replace the
+/// file: anything but a regular file counts as empty.
 fn read_at(path: &Path, offset: u64, length: u32) -> io::Result<(u64, Vec<u8>)> {
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let file = File::options().read(true).custom_flags(flags).open(path)?;

@@ -1,13 +1,15 @@
-//! Uploads the outputs of runs on a helper thread. Outputs of one job that are ready at the same time share a file.
+//! Uploads the outputs of runs on a helper thread. Outputs of one job that are ready at the same
+//! time share a file.
 //!
-//! Each file costs the storage node an fsync, however small it is. The slower storage is, the more chunks share a
-//! file.
+//! Each file costs the storage node an fsync, however small it is. The slower storage is, the more
+//! chunks share a file.
 //!
-//! A file with results also enters the cache before it is reported, so that a later job does not fetch it.
+//! A file with results also enters the cache before it is reported, so that a later job does not
+//! fetch it.
 //!
-//! If storage is full, large outputs wait while smaller ones are uploaded. Waiting outputs are dropped, and their chunk
-//! fails, if this worker's disk is almost full too or is shared with the storage node. On a shared disk, the waiting
-//! outputs may occupy the space that storage needs.
+//! If storage is full, large outputs wait while smaller ones are uploaded. Waiting outputs are
+//! dropped, and their chunk fails, if this worker's disk is almost full too or is shared with the
+//! storage node. On a shared disk, the waiting outputs may occupy the space that storage needs.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,8 +33,9 @@ use crate::shell::storage::{Connections, StorageList};
 
 /// Runs that may be queued for the uploader. The shell keeps the rest.
 const ORDERS_MAX: usize = 1024;
-/// No more chunks are added to a file once it has this size, in bytes. The chunks of a file end together, so with
-/// larger files the next stage of a pipeline would get bursts of chunks whose inputs are all on one worker.
+/// No more chunks are added to a file once it has this size, in bytes. The chunks of a file end
+/// together, so with larger files the next stage of a pipeline would get bursts of chunks whose
+/// inputs are all on one worker.
 const FILE_SIZE_MIN: u64 = 4 << 20;
 /// Time without progress after which an upload is restarted, if there is only one storage node.
 const PUT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,8 +49,8 @@ const CHANGES_MAX: u32 = 3;
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
 /// Pause before retrying outputs that storage had no room for.
 const FULL_PAUSE: Duration = Duration::from_secs(2);
-/// Number of attempts before such outputs are dropped, if `OutboxDisk::may_occupy_space` is true. In the meantime,
-/// other outputs are confirmed and deleted, which frees space.
+/// Number of attempts before such outputs are dropped, if `OutboxDisk::may_occupy_space` is true.
+/// In the meantime, other outputs are confirmed and deleted, which frees space.
 const FULL_TRIES_MAX: u32 = 4;
 
 /// The main loop has closed its channels, so the uploader ends.
@@ -83,8 +86,8 @@ pub(crate) struct OutboxDisk {
 }
 
 impl OutboxDisk {
-    /// Returns true if waiting outputs cannot be kept for long: this disk is almost full, or is shared with one of
-    /// these storage nodes.
+    /// Returns true if waiting outputs cannot be kept for long: this disk is almost full, or is
+    /// shared with one of these storage nodes.
     fn may_occupy_space(&self, nodes: &[HolderAddress]) -> bool {
         let device = |path: &str| fs::metadata(path).map(|metadata| metadata.dev()).ok();
         let own = fs::metadata(&self.root).map(|metadata| metadata.dev()).ok();
@@ -193,7 +196,8 @@ impl Uploader {
         Ok(())
     }
 
-    /// Uploads the outputs that a running program has written so far. If that fails, the next save includes them.
+    /// Uploads the outputs that a running program has written so far. If that fails, the next save
+    /// includes them.
     fn save(&mut self, outputs: &RunOutputs) -> Result<(), WorkerStopping> {
         let run = outputs.run.id;
         let mut file = ResultFile::default();
@@ -220,16 +224,16 @@ impl Uploader {
     ) -> Result<(), WorkerStopping> {
         match self.upload_file(file) {
             Ok(uploaded) => self.done.send(uploaded).map_err(|_| WorkerStopping),
-            // One of the outputs is unreadable, still changing, or too large for the free space. Upload each
-            // separately, so that the others succeed.
+            // One of the outputs is unreadable, still changing, or too large for the free space.
+            // Upload each separately, so that the others succeed.
             Err(_) => together
                 .iter()
                 .try_for_each(|outputs| self.store_one(outputs.clone(), 0)),
         }
     }
 
-    /// Uploads the outputs of one run after `tries` failed attempts. If that fails, uploads a part of them or
-    /// postpones them.
+    /// Uploads the outputs of one run after `tries` failed attempts. If that fails, uploads a part
+    /// of them or postpones them.
     fn store_one(&mut self, outputs: Arc<RunOutputs>, tries: u32) -> Result<(), WorkerStopping> {
         let run = outputs.run.id;
         let mut file = ResultFile::default();
@@ -314,8 +318,8 @@ impl Uploader {
         })
     }
 
-    /// Tries until the source is stored. Fails only if the source cannot be read or keeps changing, or if all storage
-    /// nodes are full.
+    /// Tries until the source is stored. Fails only if the source cannot be read or keeps changing,
+    /// or if all storage nodes are full.
     fn put(&mut self, source: &mut Source) -> Result<(StoredFile, Outline), PutError> {
         let mut changes = 0;
         let mut outline = source.outline()?;
@@ -353,7 +357,8 @@ impl Uploader {
                 match put {
                     Ok(stored) => return Ok((stored, outline)),
                     Err(error @ PutError::Local { .. }) => return Err(error),
-                    // The spool file of a save has been reused by the next run. Upload its current content instead.
+                    // The spool file of a save has been reused by the next run. Upload its current
+                    // content instead.
                     Err(
                         error @ PutError::Refused {
                             code: ErrorCode::HashMismatch,

@@ -36,7 +36,8 @@ pub(crate) struct ChunkRun {
     pub(crate) cpus_milli: u32,
     /// The positions of its GPUs among those of the worker.
     pub(crate) gpus: Vec<u32>,
-    /// The id under which the run's inputs are published. This is the job's id, unless each chunk has its own inputs.
+    /// The id under which the run's inputs are published. This is the job's id, unless each chunk
+    /// has its own inputs.
     pub(crate) inputs: JobId,
     /// True if `Directory::previous` has files of earlier attempts.
     pub(crate) has_previous: bool,
@@ -126,8 +127,8 @@ impl ChunkRun {
         })
     }
 
-    /// The working directory, if it appears at the path that it has on the user's machine. `zg` is the slot's directory
-    /// as the program sees it.
+    /// The working directory, if it appears at the path that it has on the user's machine. `zg` is
+    /// the slot's directory as the program sees it.
     pub(crate) fn folder(&self, zg: &Path, image: Option<&UnpackedImage>) -> Option<&Path> {
         self.job
             .spec
@@ -188,7 +189,8 @@ impl ChunkRun {
         Ok(inner)
     }
 
-    /// The line for the file of `--stderr` that says why the run is stopped. It has the form of Slurm's.
+    /// The line for the file of `--stderr` that says why the run is stopped. It has the form of
+    /// Slurm's.
     pub(crate) fn stop_notice(&self, reason: &str, at: wire::WallTime) -> String {
         let mut job = self.job.number.to_string();
         if self.job.spec.array != wire::ArraySpec::plain(1) {
@@ -233,7 +235,8 @@ impl ChunkRun {
         cells.map(|path| path.strip_prefix(b"./").unwrap_or(path))
     }
 
-    /// The modification time that its objects get, in nanoseconds since 1970. Those that keep it are no results.
+    /// The modification time that its objects get, in nanoseconds since 1970. Those that keep it
+    /// are no results.
     pub(crate) fn objects_time_ns(&self) -> u64 {
         // Whole seconds, which every file system can store.
         (self.staged.modified.s.max(0) as u64)

@@ -1,7 +1,7 @@
 //! The container of a run: its settings, the command that starts it, and its end.
 //!
-//! Each run sees its image through an overlay: its changes go to the slot's directory (`slot/<n>/container/upper`),
-//! and the image itself stays unchanged.
+//! Each run sees its image through an overlay: its changes go to the slot's directory
+//! (`slot/<n>/container/upper`), and the image itself stays unchanged.
 
 use std::ffi::{CStr, CString, OsStr};
 use std::fs;
@@ -30,14 +30,15 @@ use crate::shell::sweep::Sweeper;
 
 /// Directory of a slot that holds the container of its run.
 pub(crate) const CONTAINER: &str = "container";
-/// Files in that directory: the runtime's settings and its log. A Docker Engine uses the same names.
+/// Files in that directory: the runtime's settings and its log. A Docker Engine uses the same
+/// names.
 const SETTINGS: &str = engine::REQUEST;
 const LOG: &str = engine::LOG;
 /// Directories of a slot that belong to the user of its container.
 const OWN: [&str; 4] = ["zg", "zg/out", "zg/work", "zg/tmp"];
 
-/// Arguments for crun, which runs in the container's directory. Its control group support is disabled, because the slot
-/// already has a group.
+/// Arguments for crun, which runs in the container's directory. Its control group support is
+/// disabled, because the slot already has a group.
 const RUNTIME_ARGUMENTS: [&CStr; 7] = [
     c"crun",
     c"--cgroup-manager=disabled",
@@ -55,8 +56,8 @@ const NOT_STARTED: i32 = engine::REFUSED;
 impl UnpackedImage {
     /// Creates a container for the program in the slot, and returns the command that runs it.
     ///
-    /// As with Docker, arguments follow the image's entry point, and the image's own arguments are used if there are
-    /// none. A program that comes with the job replaces both.
+    /// As with Docker, arguments follow the image's entry point, and the image's own arguments are
+    /// used if there are none. A program that comes with the job replaces both.
     pub(crate) fn contain(
         &self,
         start: StartProgram,
@@ -74,7 +75,8 @@ impl UnpackedImage {
         let arguments = arguments_in(image, &start)?;
         let working_directory = c_text(&start.directory)?;
 
-        // The container runs as the user of the job's account. Only operators' containers run as the image says.
+        // The container runs as the user of the job's account. Only operators' containers run as
+        // the image says.
         let ids = start.user.clone().unwrap_or_else(|| credentials_of(image));
         let user = User {
             uid: ids.user,
@@ -157,7 +159,8 @@ impl UnpackedImage {
         Ok(mounts)
     }
 
-    /// Writes the settings of a container, and returns the command that runs it with crun, which is at `program`.
+    /// Writes the settings of a container, and returns the command that runs it with crun, which is
+    /// at `program`.
     fn with_crun(
         &self,
         program: &Path,
@@ -233,8 +236,8 @@ impl UnpackedImage {
         })
     }
 
-    /// Returns the command that runs `words` inside the slot's running container. The standard streams are taken from
-    /// `start`.
+    /// Returns the command that runs `words` inside the slot's running container. The standard
+    /// streams are taken from `start`.
     pub(crate) fn join(
         &self,
         start: StartProgram,
@@ -295,7 +298,8 @@ impl UnpackedImage {
         })
     }
 
-    /// Returns a function that finds the main process of the slot's container, if the container is running.
+    /// Returns a function that finds the main process of the slot's container, if the container is
+    /// running.
     pub(crate) fn process_finder(&self, slot: &Path) -> Box<dyn Fn() -> Option<u32> + Send> {
         match &self.runtime {
             Ok(ContainerRuntime::Docker(engine)) => {
@@ -313,7 +317,8 @@ impl UnpackedImage {
         }
     }
 
-    /// Removes the slot's container from the Docker Engine, where it may still run after the slot process has died.
+    /// Removes the slot's container from the Docker Engine, where it may still run after the slot
+    /// process has died.
     pub(crate) fn remove_container(&self, slot: &Path) -> io::Result<()> {
         match &self.runtime {
             Ok(ContainerRuntime::Docker(engine)) => {
@@ -327,7 +332,8 @@ impl UnpackedImage {
     /// Creates the files that crun needs.
     fn prepare(&self, at: &Path, points: &Path, settings: &[u8]) -> io::Result<()> {
         let leads = |name, to: &Path| fs::read_link(at.join(name)).is_ok_and(|it| it == to);
-        // An existing settings file means that an earlier start of this run failed and is being retried.
+        // An existing settings file means that an earlier start of this run failed and is being
+        // retried.
         let is_made =
             leads("lower", &self.root) && leads("points", points) && !at.join(SETTINGS).exists();
         if !is_made {
@@ -342,7 +348,8 @@ impl UnpackedImage {
     }
 }
 
-/// Adds the volumes of a reserved container to `mounts`, and returns their directories on this machine.
+/// Adds the volumes of a reserved container to `mounts`, and returns their directories on this
+/// machine.
 fn add_volumes(
     run: &ChunkRun,
     directory: &Directory,
@@ -396,7 +403,8 @@ fn credentials_of(image: &Image) -> Credentials {
     }
 }
 
-/// Writes the image's user database with an entry for this user to the slot, and returns the mounts that show it.
+/// Writes the image's user database with an entry for this user to the slot, and returns the mounts
+/// that show it.
 fn write_user_files(
     image: &Image,
     ids: &Credentials,
@@ -421,7 +429,8 @@ fn write_user_files(
     Ok(mounts)
 }
 
-/// The arguments of the helper process that runs or removes the slot's container in a Docker Engine.
+/// The arguments of the helper process that runs or removes the slot's container in a Docker
+/// Engine.
 fn engine_command(engine: &Engine, verb: &str, slot: &Path) -> Result<Vec<CString>, NulByte> {
     let name = engine.container(&slot_name(slot));
     let socket = engine.socket.as_os_str().as_bytes();
@@ -435,8 +444,8 @@ fn engine_command(engine: &Engine, verb: &str, slot: &Path) -> Result<Vec<CStrin
     words.into_iter().map(c_string).collect()
 }
 
-/// Returns crun's settings for an additional process in the container at `at`. They are copied from the main program,
-/// with `words` as the arguments and one more environment variable.
+/// Returns crun's settings for an additional process in the container at `at`. They are copied from
+/// the main program, with `words` as the arguments and one more environment variable.
 fn beside(
     at: &Path,
     words: &[CString],
@@ -480,7 +489,8 @@ fn give(path: &Path, user: &User) -> io::Result<()> {
     Ok(())
 }
 
-/// Keeps the container directory for the next run if the last one changed nothing, and deletes it otherwise.
+/// Keeps the container directory for the next run if the last one changed nothing, and deletes it
+/// otherwise.
 pub(crate) fn clean(slot: &Path, sweeper: &mut Sweeper) -> io::Result<()> {
     let at = slot.join(CONTAINER);
     if !at.exists() {
@@ -493,17 +503,18 @@ pub(crate) fn clean(slot: &Path, sweeper: &mut Sweeper) -> io::Result<()> {
     }
 }
 
-/// Resets an unchanged container directory. Creating directories costs more than everything else that a worker does
-/// for a chunk, so as few as possible are recreated.
+/// Resets an unchanged container directory. Creating directories costs more than everything else
+/// that a worker does for a chunk, so as few as possible are recreated.
 fn reset(at: &Path) -> io::Result<()> {
     // A killed runtime leaves its state, and the next run would find the container's name in use.
     remove_tree(&at.join(STATE))?;
     let upper = at.join("upper");
-    // Recreate the directory even though it is empty: the run may have changed its owner or attributes.
+    // Recreate the directory even though it is empty: the run may have changed its owner or
+    // attributes.
     fs::remove_dir(&upper)?;
     fs::create_dir(&upper)?;
-    // The kernel marks a volatile overlay as possibly incomplete and refuses to mount it again. Nothing was written to
-    // this overlay, so the mark can be removed.
+    // The kernel marks a volatile overlay as possibly incomplete and refuses to mount it again.
+    // Nothing was written to this overlay, so the mark can be removed.
     let mark = at.join("work/work/incompat/volatile");
     fs::remove_file(mark.join("dirty"))?;
     fs::remove_dir(mark)?;
@@ -528,9 +539,9 @@ fn texts(strings: &[CString]) -> Result<Vec<String>, ProgramError> {
     strings.iter().map(|string| c_text(string)).collect()
 }
 
-/// Determines how a container's program ended from the runtime's exit code. A program killed by a signal has exit
-/// code 128 plus the signal number, as with Docker: the runtime does not distinguish it from a program that exits
-/// with that code.
+/// Determines how a container's program ended from the runtime's exit code. A program killed by a
+/// signal has exit code 128 plus the signal number, as with Docker: the runtime does not
+/// distinguish it from a program that exits with that code.
 pub(crate) fn program_end(
     slot: &Path,
     code: u8,

@@ -23,7 +23,8 @@ pub(crate) struct CurrentRun {
     pub(crate) is_ending: bool,
     /// The container image that it runs in.
     pub(crate) image: Option<Arc<UnpackedImage>>,
-    /// Working directory of the program, unless it is the slot's own; for a container, the path inside it.
+    /// Working directory of the program, unless it is the slot's own; for a container, the path
+    /// inside it.
     pub(crate) foreign_directory: Option<PathBuf>,
     /// The open port of a reserved container.
     pub(crate) port: Option<Port>,

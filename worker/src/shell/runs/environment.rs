@@ -17,7 +17,8 @@ use super::images::UnpackedImage;
 use super::user::own_name;
 use crate::shell::directory::Directory;
 
-/// Variables that programs inherit from the worker, each with a default in case the worker's environment lacks it.
+/// Variables that programs inherit from the worker, each with a default in case the worker's
+/// environment lacks it.
 const INHERITED: &[(&str, &str)] = &[
     ("PATH", "/usr/local/bin:/usr/bin:/bin"),
     ("HOME", "/"),
@@ -28,7 +29,8 @@ const RESTARTS: &[u8] = b"%{RESTARTS}";
 /// Variables with the name of the user.
 const USER_VARIABLES: [&[u8]; 2] = [b"USER", b"LOGNAME"];
 
-/// Variables from which OpenMP, the numerical libraries, Python, joblib and R take the size of their pools.
+/// Variables from which OpenMP, the numerical libraries, Python, joblib and R take the size of
+/// their pools.
 const POOL_VARIABLES: [&str; 5] = [
     "OMP_NUM_THREADS",
     "PYTHON_CPU_COUNT",
@@ -215,7 +217,8 @@ impl BaseEnvironment {
     }
 }
 
-/// Environment variables in the order in which they were first set. Later values override earlier ones.
+/// Environment variables in the order in which they were first set. Later values override earlier
+/// ones.
 #[derive(Default)]
 struct Environment(Vec<(Vec<u8>, Vec<u8>)>);
 

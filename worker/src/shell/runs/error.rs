@@ -1,4 +1,5 @@
-//! The reasons why a program cannot be started on this worker. Users find them in the standard error of the chunk.
+//! The reasons why a program cannot be started on this worker. Users find them in the standard
+//! error of the chunk.
 
 use std::ffi::OsString;
 use std::io;

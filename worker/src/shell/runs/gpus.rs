@@ -1,7 +1,8 @@
 //! The GPUs of this worker: finds them, and says which files and variables a run gets.
 //!
-//! A GPU has an index in `nvidia-smi`, a minor number in the name of its device file, and a UUID. The three orders may
-//! differ, and indexes change with the set of devices that a program can open. So programs get UUIDs.
+//! A GPU has an index in `nvidia-smi`, a minor number in the name of its device file, and a UUID.
+//! The three orders may differ, and indexes change with the set of devices that a program can open.
+//! So programs get UUIDs.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -59,7 +60,8 @@ pub(crate) struct Gpus {
     all: Vec<Gpu>,
     /// The indexes of those that the worker offers.
     offered: Vec<usize>,
-    /// The minor numbers of all device files, also of GPUs that the settings or the driver leave out.
+    /// The minor numbers of all device files, also of GPUs that the settings or the driver leave
+    /// out.
     minors: BTreeSet<u32>,
     /// The directory of the device files.
     directory: PathBuf,
@@ -68,8 +70,8 @@ pub(crate) struct Gpus {
 }
 
 impl Gpus {
-    /// Takes the GPUs from the settings, or else from `nvidia-smi`. The worker offers those that its own
-    /// `CUDA_VISIBLE_DEVICES` lists.
+    /// Takes the GPUs from the settings, or else from `nvidia-smi`. The worker offers those that
+    /// its own `CUDA_VISIBLE_DEVICES` lists.
     pub(crate) fn find(config: &Config) -> Result<Self, String> {
         let all = match &config.gpus {
             Some(listed) => listed
@@ -138,7 +140,8 @@ impl Gpus {
         self.directory.join(format!("nvidia{minor}"))
     }
 
-    /// The value of `CUDA_VISIBLE_DEVICES` for a run with these GPUs. `None` if the machine has none.
+    /// The value of `CUDA_VISIBLE_DEVICES` for a run with these GPUs. `None` if the machine has
+    /// none.
     pub(crate) fn visible_to(&self, positions: &[u32]) -> Option<String> {
         let uuids: Vec<&str> = self.own(positions).map(|gpu| gpu.uuid.as_str()).collect();
         (!self.minors.is_empty()).then(|| uuids.join(","))
@@ -158,7 +161,8 @@ impl Gpus {
             .chain(control.map(|name| self.directory.join(name)))
     }
 
-    /// What a container needs to use these GPUs. The CDI files are read each time, because a new driver changes them.
+    /// What a container needs to use these GPUs. The CDI files are read each time, because a new
+    /// driver changes them.
     pub(crate) fn edits_for(&self, positions: &[u32]) -> Result<ContainerEdits, UndescribedGpu> {
         if positions.is_empty() {
             return Ok(ContainerEdits::default());
@@ -198,7 +202,8 @@ fn ask_driver() -> Result<Vec<Gpu>, String> {
     }
 }
 
-/// Reads the output of `nvidia-smi -q`, which has an unindented line `GPU <bus id>` before each device.
+/// Reads the output of `nvidia-smi -q`, which has an unindented line `GPU <bus id>` before each
+/// device.
 fn parse_report(text: &str) -> Result<Vec<Gpu>, String> {
     let sections = format!("\n{text}");
     let read = |section: &str| {
@@ -220,10 +225,12 @@ fn parse_report(text: &str) -> Result<Vec<Gpu>, String> {
     gpus.ok_or_else(|| "a GPU has no UUID or no minor number".to_owned())
 }
 
-/// The indexes of the GPUs that a value of `CUDA_VISIBLE_DEVICES` lists, by index or by the beginning of the UUID.
+/// The indexes of the GPUs that a value of `CUDA_VISIBLE_DEVICES` lists, by index or by the
+/// beginning of the UUID.
 fn select(all: &[Gpu], visible: &str) -> Result<Vec<usize>, String> {
     let mut selected = Vec::new();
-    // CUDA takes the devices before the first invalid entry. These two are the usual ways to hide all.
+    // CUDA takes the devices before the first invalid entry. These two are the usual ways to hide
+    // all.
     for word in visible
         .split(',')
         .map(str::trim)

@@ -83,8 +83,9 @@ impl Images {
 
     /// Unpacks the image unless it is already unpacked, and keeps it until the job is released.
     ///
-    /// If the image is unusable or this worker has no container runtime, this succeeds and records the reason, with
-    /// which the job's chunks then fail. An error means a problem with this machine, which may be temporary.
+    /// If the image is unusable or this worker has no container runtime, this succeeds and records
+    /// the reason, with which the job's chunks then fail. An error means a problem with this
+    /// machine, which may be temporary.
     pub(crate) fn fetch(
         &self,
         job: JobId,
@@ -128,7 +129,8 @@ impl Images {
         lock(&unpacked).clone()
     }
 
-    /// Releases the job's images. `discard` deletes the directory of an image that no other job needs.
+    /// Releases the job's images. `discard` deletes the directory of an image that no other job
+    /// needs.
     pub(crate) fn release(&self, job: JobId, mut discard: impl FnMut(&Path)) {
         lock(&self.entries).retain(|file, entry| {
             entry.jobs.remove(&job);
@@ -137,8 +139,8 @@ impl Images {
             if !is_needed && let Ok(ContainerRuntime::Docker(engine)) = &self.runtime {
                 let engine = engine.clone();
                 let file = file.to_string();
-                // Remove it in the background, because that takes time. If it fails, the worker removes the image at
-                // its next start.
+                // Remove it in the background, because that takes time. If it fails, the worker
+                // removes the image at its next start.
                 thread::spawn(move || {
                     engine
                         .forget(&file)
@@ -151,7 +153,8 @@ impl Images {
         });
     }
 
-    /// Removes all images and containers from the Docker Engine, since this worker may never run again.
+    /// Removes all images and containers from the Docker Engine, since this worker may never run
+    /// again.
     pub(crate) fn close(&self) {
         if let Ok(ContainerRuntime::Docker(engine)) = &self.runtime
             && let Err(why) = engine.sweep()
@@ -169,7 +172,8 @@ impl Images {
         let new = path.with_extension("new");
         remove_tree(&new).map_err(FileError::at(&new))?;
 
-        // Use at most half of the free space: the other stager may be unpacking too, and programs write files.
+        // Use at most half of the free space: the other stager may be unpacking too, and programs
+        // write files.
         let room = free_bytes(&self.directory).saturating_sub(self.free_bytes_min) / 2;
         let limits = UnpackLimits {
             bytes_max: LIMITS.bytes_max.min(room),

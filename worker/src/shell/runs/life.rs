@@ -94,7 +94,8 @@ impl Shell {
         self.inputs.run_stager.push(order);
     }
 
-    /// Handles the result of staging a run: its files are ready, or its inputs could not be fetched.
+    /// Handles the result of staging a run: its files are ready, or its inputs could not be
+    /// fetched.
     pub(crate) fn on_run_staged(
         &mut self,
         run: u64,
@@ -164,7 +165,8 @@ impl Shell {
         current.not_started = None;
         let needs = needs_of(current);
 
-        // The memory of a run with a limit is taken from the others first. They may have grown since they were measured.
+        // The memory of a run with a limit is taken from the others first. They may have grown
+        // since they were measured.
         if let Err(error) = self.runs.slots.limit_shared(self.runs.memory)
             && !needs.is_shared
         {
@@ -263,7 +265,8 @@ impl Shell {
         );
     }
 
-    /// Reports that the slot's current run cannot be started now. The core decides whether to try again.
+    /// Reports that the slot's current run cannot be started now. The core decides whether to try
+    /// again.
     fn start_failed(&mut self, index: SlotIndex, trouble: StartTrouble, why: String) {
         let current = self.runs.slots.current(index);
         current.not_started = Some(why);
@@ -524,8 +527,8 @@ impl Shell {
         })
     }
 
-    /// Adds a note to standard error that the run was killed for lack of memory. `peak` is its peak memory in bytes, if
-    /// known.
+    /// Adds a note to standard error that the run was killed for lack of memory. `peak` is its peak
+    /// memory in bytes, if known.
     fn note_out_of_memory(&mut self, slot: SlotIndex, peak: Option<u64>) {
         let current = self.runs.slots.current(slot);
         let note = match (current.run.memory, peak) {

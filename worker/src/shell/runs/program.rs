@@ -1,4 +1,5 @@
-//! Builds the start command of a program: arguments, environment, working directory and standard streams.
+//! Builds the start command of a program: arguments, environment, working directory and standard
+//! streams.
 
 use std::ffi::{CStr, CString, OsStr};
 use std::io::{self, ErrorKind};
@@ -43,7 +44,8 @@ pub(crate) struct SlotPlace<'a> {
 }
 
 impl BaseEnvironment {
-    /// Returns the command that starts this run. If the run uses an image, this also prepares the slot's container.
+    /// Returns the command that starts this run. If the run uses an image, this also prepares the
+    /// slot's container.
     pub(crate) fn start(
         &self,
         run: &ChunkRun,
@@ -141,8 +143,9 @@ impl BaseEnvironment {
         })
     }
 
-    /// Returns the start command for a session (`zg job shell`), with the same files, variables and rights as the run's
-    /// program. `slot` is the slot's directory and whether programs see it as `/zg`.
+    /// Returns the start command for a session (`zg job shell`), with the same files, variables and
+    /// rights as the run's program. `slot` is the slot's directory and whether programs see it as
+    /// `/zg`.
     pub(crate) fn join(
         &self,
         run: &ChunkRun,
@@ -189,7 +192,8 @@ impl BaseEnvironment {
     }
 }
 
-/// The directory of inputs that has the run's standard input, and the path in it. `None` if it has none.
+/// The directory of inputs that has the run's standard input, and the path in it. `None` if it has
+/// none.
 fn standard_input(run: &ChunkRun, directory: &Directory) -> Option<(PathBuf, Vec<u8>)> {
     let spec = &run.job.spec;
     let has_own_stdin = spec
@@ -209,7 +213,8 @@ fn has_program_file(job: &JobDetails) -> bool {
     !job.program.is_empty() || job.spec.inputs.program.is_some()
 }
 
-/// The path of the job's program, as the program sees it. It is empty if the first argument or the image names it.
+/// The path of the job's program, as the program sees it. It is empty if the first argument or the
+/// image names it.
 fn program_path(
     job: &JobDetails,
     zg: &Path,
@@ -274,7 +279,8 @@ pub(crate) fn zg_directory(
     }
 }
 
-/// Makes this worker's executable the program of a transfer, or puts it before a program that needs objects.
+/// Makes this worker's executable the program of a transfer, or puts it before a program that needs
+/// objects.
 fn with_transfer(mut start: StartProgram, run: &ChunkRun) -> Result<StartProgram, ProgramError> {
     let columns = &run.job.spec.project.object_columns;
     let mut words: Vec<Vec<u8>> = vec![WORKER_NAME.into(), b"transfer".into()];
@@ -309,8 +315,8 @@ fn with_transfer(mut start: StartProgram, run: &ChunkRun) -> Result<StartProgram
     })
 }
 
-/// True if the inputs are linked into the working directory. Without a sandbox there is no overlay, and a Docker Engine
-/// cannot mount the slot's overlay.
+/// True if the inputs are linked into the working directory. Without a sandbox there is no overlay,
+/// and a Docker Engine cannot mount the slot's overlay.
 pub(crate) fn links_inputs(has_sandbox: bool, image: Option<&UnpackedImage>) -> bool {
     image.map_or(!has_sandbox, UnpackedImage::has_engine)
 }

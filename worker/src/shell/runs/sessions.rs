@@ -1,8 +1,9 @@
 //! Sessions: commands that users run alongside a chunk's program (`zg job shell`).
 //!
-//! A command gets a terminal if its client has one. Otherwise it gets pipes, so that all bytes pass unchanged. The
-//! kernel buffers input and output until they are read, so a session needs no thread. Requests are idempotent: each
-//! carries the offset of its input and the offset of the output to return.
+//! A command gets a terminal if its client has one. Otherwise it gets pipes, so that all bytes pass
+//! unchanged. The kernel buffers input and output until they are read, so a session needs no
+//! thread. Requests are idempotent: each carries the offset of its input and the offset of the
+//! output to return.
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
@@ -63,8 +64,8 @@ struct ShellSession {
     input: Option<File>,
     /// Standard output and error, or the terminal.
     outputs: Vec<SessionOutput>,
-    /// The command's end of the terminal. Kept open until the command has opened it too, because the terminal would
-    /// otherwise appear closed.
+    /// The command's end of the terminal. Kept open until the command has opened it too, because
+    /// the terminal would otherwise appear closed.
     other: Option<OwnedFd>,
     /// Named pipes that the program has not opened yet.
     pipes: NamedPipes,
@@ -88,7 +89,8 @@ struct SessionOutput {
 }
 
 impl Shell {
-    /// Takes a step of a session, and starts the command if the session is new. Returns the reply and its body.
+    /// Takes a step of a session, and starts the command if the session is new. Returns the reply
+    /// and its body.
     pub(crate) fn converse(
         &mut self,
         slot: SlotIndex,
@@ -102,8 +104,8 @@ impl Shell {
         }
 
         if !self.runs.sessions.by_number.contains_key(&session) {
-            // Only a session's first request has the command. Any other request for an unknown session means that the
-            // worker has restarted or the session has timed out.
+            // Only a session's first request has the command. Any other request for an unknown
+            // session means that the worker has restarted or the session has timed out.
             let Some(command) = &step.start else {
                 return not_found;
             };
@@ -263,7 +265,8 @@ impl ShellSession {
     ) -> io::Result<(Self, SessionStreams)> {
         let pipes = ["in", "out", "err"].map(|stream| name.with_extension(stream));
         let named = NamedPipes(pipes.to_vec());
-        // Open for reading and writing, so that the call does not block until the program opens the pipe.
+        // Open for reading and writing, so that the call does not block until the program opens the
+        // pipe.
         let both = |path: &Path| File::options().read(true).write(true).open(path);
         let mut held = Vec::new();
         for pipe in &pipes {
@@ -271,7 +274,8 @@ impl ShellSession {
             held.push(both(pipe)?);
         }
 
-        // Reopen the outputs read-only: a pipe reports its end only when no process has it open for writing.
+        // Reopen the outputs read-only: a pipe reports its end only when no process has it open for
+        // writing.
         let outputs = vec![File::open(&pipes[1])?, File::open(&pipes[2])?];
         let path =
             |path: &Path| CString::new(path.as_os_str().as_bytes()).map_err(io::Error::other);
@@ -363,8 +367,8 @@ impl ShellSession {
         }
     }
 
-    /// Writes `input`, which starts at `offset`, to the command. Skips bytes that were already written, and stops when
-    /// the buffer is full.
+    /// Writes `input`, which starts at `offset`, to the command. Skips bytes that were already
+    /// written, and stops when the buffer is full.
     fn take(&mut self, input: &[u8], offset: u64, is_end: bool) {
         let Some(file) = &mut self.input else { return };
         let known = usize::try_from(self.taken.saturating_sub(offset)).unwrap_or(usize::MAX);
@@ -385,8 +389,8 @@ impl ShellSession {
             }
         }
 
-        // Close the pipe only after the command has opened it, or its content would be lost. A terminal (which has a
-        // size) is not closed here: its input ends when it is hung up.
+        // Close the pipe only after the command has opened it, or its content would be lost. A
+        // terminal (which has a size) is not closed here: its input ends when it is hung up.
         if is_end && self.has_started && self.size.is_none() {
             self.input = None;
         }

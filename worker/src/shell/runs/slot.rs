@@ -44,8 +44,8 @@ pub(crate) struct Slot {
     pub(crate) current: Option<CurrentRun>,
     /// True if its directories are ready for the next program.
     pub(crate) is_clean: bool,
-    /// Snapshot of the directories that programs see, taken when they were last clean. `None` if a later change could
-    /// go undetected.
+    /// Snapshot of the directories that programs see, taken when they were last clean. `None` if a
+    /// later change could go undetected.
     clean_state: Option<Snapshot>,
     /// The owner of these directories. Valid while they match `clean_state`.
     owner: Option<u32>,
@@ -68,7 +68,8 @@ pub(crate) struct Slot {
     pub(super) cpu_time_read: Option<(u64, Instant)>,
     /// Number of times that the worker has changed the directory that programs see as `/zg`.
     pub(crate) changes: u64,
-    /// Set if the slot process died during a container run: the container may still be running and writing here.
+    /// Set if the slot process died during a container run: the container may still be running and
+    /// writing here.
     pub(crate) leftover_container: Option<Arc<UnpackedImage>>,
     pub(crate) record: Option<RunRecord>,
 }
@@ -212,7 +213,8 @@ impl Slot {
         self.link.as_mut()
     }
 
-    /// Makes the next program's user (id and group) the owner of the slot's directories. `None` = the worker's user.
+    /// Makes the next program's user (id and group) the owner of the slot's directories. `None` =
+    /// the worker's user.
     pub(crate) fn give_to(&mut self, user: Option<(u32, u32)>) -> io::Result<()> {
         if !geteuid().is_root() {
             return Ok(());
@@ -237,19 +239,21 @@ impl Slot {
         Ok(())
     }
 
-    /// True if the last program has changed nothing in the directories that it saw. Otherwise they must be cleaned.
+    /// True if the last program has changed nothing in the directories that it saw. Otherwise they
+    /// must be cleaned.
     pub(crate) fn is_untouched(&mut self) -> bool {
         self.clean_state = self.clean_state.take().filter(Snapshot::is_current);
         self.clean_state.is_some()
     }
 
-    /// Marks the slot's directories as changed by something other than a program, so that they are cleaned.
+    /// Marks the slot's directories as changed by something other than a program, so that they are
+    /// cleaned.
     pub(super) fn touch(&mut self) {
         self.clean_state = None;
     }
 
-    /// Empties the slot's directories for the next program. A program may have done anything to them and to the disk:
-    /// anything that cannot be moved to the trash is deleted immediately.
+    /// Empties the slot's directories for the next program. A program may have done anything to
+    /// them and to the disk: anything that cannot be moved to the trash is deleted immediately.
     pub(crate) fn clean(&mut self, sweeper: &mut Sweeper) -> io::Result<()> {
         if let Err(error) = self.clean_by_renaming(sweeper) {
             tracing::warn!(slot = %self.path.display(), %error, "cannot clean a slot by renaming: deleting its files now");
@@ -274,8 +278,8 @@ impl Slot {
         }
         for name in ["stdout", "stderr"] {
             let path = spool.join(name);
-            // Remove special files, which would make the next run fail or hang. Remove large files too, because the
-            // slot may stay unused for a long time.
+            // Remove special files, which would make the next run fail or hang. Remove large files
+            // too, because the slot may stay unused for a long time.
             if metadata(&path)?.is_some_and(|file| !file.is_file() || file.len() > READ_SIZE_MAX) {
                 sweeper.discard(&path)?;
             }

@@ -29,9 +29,9 @@ use crate::lock;
 use crate::shell::directory::Directory;
 use crate::shell::sweep::Sweeper;
 
-/// Number of times in a row that a slot process may die before it is ready. After that the worker exits, because this
-/// machine cannot run anything, and other workers get its chunks. Deaths during a run do not count: otherwise a single
-/// bad job would stop one worker after another.
+/// Number of times in a row that a slot process may die before it is ready. After that the worker
+/// exits, because this machine cannot run anything, and other workers get its chunks. Deaths during
+/// a run do not count: otherwise a single bad job would stop one worker after another.
 const DEATHS_MAX: u32 = 5;
 /// Slots handled per `epoll_wait` call.
 const READY_MAX: usize = 64;
@@ -43,14 +43,14 @@ const SLOT_MEMORY: u64 = 4 << 20;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SlotNeeds {
     pub(crate) level: SandboxLevel,
-    /// The number of the mount with its inputs, if it has any. A slot process sees only those mounts that existed when
-    /// it was started.
+    /// The number of the mount with its inputs, if it has any. A slot process sees only those
+    /// mounts that existed when it was started.
     pub(crate) mount: Option<u64>,
-    /// The user id of its account. Another account gets a new process and new directories, because a program can leave
-    /// things in both, and can keep a directory open from another slot.
+    /// The user id of its account. Another account gets a new process and new directories, because
+    /// a program can leave things in both, and can keep a directory open from another slot.
     pub(crate) account: Option<u32>,
-    /// Identifies the absolute paths at which it mounts directories, if there are any. The sandbox makes room for them
-    /// and never undoes that, so a run with other paths gets a new process.
+    /// Identifies the absolute paths at which it mounts directories, if there are any. The sandbox
+    /// makes room for them and never undoes that, so a run with other paths gets a new process.
     pub(crate) places: Option<Hash>,
     /// True if it has no memory limit, so that its slot must be in the shared control group.
     pub(crate) is_shared: bool,
@@ -81,13 +81,15 @@ pub(crate) enum CommandError {
     Link(#[from] io::Error),
 }
 
-/// All slots that have been used, with one descriptor that is readable when any of them has an event.
+/// All slots that have been used, with one descriptor that is readable when any of them has an
+/// event.
 #[derive(Debug)]
 pub(crate) struct SlotPool {
     epoll: OwnedFd,
     slots: BTreeMap<SlotIndex, Slot>,
-    /// Locked while a program file is written and while a slot process is started. Between fork and exec, a child holds
-    /// a copy of every open descriptor, and a file that is open for writing cannot be executed.
+    /// Locked while a program file is written and while a slot process is started. Between fork and
+    /// exec, a child holds a copy of every open descriptor, and a file that is open for writing
+    /// cannot be executed.
     gate: Arc<Mutex<()>>,
     /// Files and directories that programs in a sandbox must not see.
     hidden: Vec<CString>,
@@ -115,8 +117,8 @@ impl SlotPool {
         })
     }
 
-    /// Finds the best sandbox level that works on this machine by trying each in the slot at `index`. The slot process
-    /// keeps running.
+    /// Finds the best sandbox level that works on this machine by trying each in the slot at
+    /// `index`. The slot process keeps running.
     pub(crate) fn find_level(
         &mut self,
         index: SlotIndex,
@@ -265,7 +267,8 @@ impl SlotPool {
         self.slots.values().any(|slot| slot.current.is_some())
     }
 
-    /// Limits the shared slots to what the runs have not reserved of `total` bytes. Fails if they use more.
+    /// Limits the shared slots to what the runs have not reserved of `total` bytes. Fails if they
+    /// use more.
     pub(crate) fn limit_shared(&mut self, total: u64) -> io::Result<()> {
         let limits = self
             .slots
@@ -279,7 +282,8 @@ impl SlotPool {
         )
     }
 
-    /// What each running program uses, if its control group says so. A Docker Engine runs programs in its own groups.
+    /// What each running program uses, if its control group says so. A Docker Engine runs programs
+    /// in its own groups.
     pub(crate) fn measure(&mut self, now: Instant) -> BTreeMap<u64, RunLoad> {
         let mut loads = BTreeMap::new();
         for slot in self.slots.values_mut() {
@@ -331,8 +335,8 @@ impl SlotPool {
         bytes
     }
 
-    /// Prepares the slot for a run: cleans its directories and starts its process. Returns false if the previous process
-    /// has to exit first; `Died` follows then.
+    /// Prepares the slot for a run: cleans its directories and starts its process. Returns false if
+    /// the previous process has to exit first; `Died` follows then.
     pub(crate) fn make_ready(
         &mut self,
         index: SlotIndex,
@@ -428,7 +432,8 @@ impl SlotPool {
         Ok(())
     }
 
-    /// Starts the packer of a slot. If the slot process has died with its sandbox, one without a sandbox does that.
+    /// Starts the packer of a slot. If the slot process has died with its sandbox, one without a
+    /// sandbox does that.
     pub(crate) fn pack(&mut self, index: SlotIndex, order: PackOrder) -> io::Result<()> {
         if self.at(index).link.is_none() {
             self.spawn(index, SandboxLevel::None)?;
@@ -478,7 +483,8 @@ impl SlotPool {
         is_started.then_some(()).ok_or(CommandError::TooLong)
     }
 
-    /// Updates the epoll entry of a link, so that it reports writability only while commands are queued.
+    /// Updates the epoll entry of a link, so that it reports writability only while commands are
+    /// queued.
     fn update_epoll(&self, index: SlotIndex) -> io::Result<()> {
         let Some(link) = &self.slots[&index].link else {
             return Ok(());
@@ -521,7 +527,8 @@ impl SlotPool {
                     SlotEvent::Died {
                         died_before_ready, ..
                     } => {
-                        // Clear the link now: handling another slot's event may start a run in this slot.
+                        // Clear the link now: handling another slot's event may start a run in this
+                        // slot.
                         slot.link = None;
                         slot.deaths = if *died_before_ready {
                             slot.deaths + 1
@@ -559,7 +566,8 @@ fn c_path(path: &Path) -> io::Result<CString> {
 
 impl Drop for SlotPool {
     fn drop(&mut self) {
-        // Close all links first, so that the slot processes exit in parallel. Dropping a link waits for its process.
+        // Close all links first, so that the slot processes exit in parallel. Dropping a link waits
+        // for its process.
         self.slots
             .values()
             .filter_map(|slot| slot.link.as_ref())

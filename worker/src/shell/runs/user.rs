@@ -1,4 +1,5 @@
-//! The Unix users of programs. A worker that runs as root starts each program as the user of the job's account.
+//! The Unix users of programs. A worker that runs as root starts each program as the user of the
+//! job's account.
 
 use std::ffi::{CStr, CString};
 use std::fs;
@@ -42,8 +43,8 @@ pub(crate) struct UnixUser {
 }
 
 impl UnixUser {
-    /// The user that runs this job's programs. `None` = the worker's user or, for operators, the container image's
-    /// user.
+    /// The user that runs this job's programs. `None` = the worker's user or, for operators, the
+    /// container image's user.
     pub(crate) fn of_job(job: &JobDetails, level: SandboxLevel) -> Result<Option<Self>, UserError> {
         if job.is_foreign
             && (job.spec.uses_machine()
@@ -103,9 +104,11 @@ pub(crate) fn owner_of_inputs(job: &JobDetails, level: SandboxLevel) -> u32 {
     user.map_or_else(|| geteuid().as_raw(), |user| user.ids.user)
 }
 
-/// Changes the owner of a file, or of a directory and its contents. Does nothing if the user already owns it.
+/// Changes the owner of a file, or of a directory and its contents. Does nothing if the user
+/// already owns it.
 ///
-/// The tree must be one that no program can reach yet, because its names are resolved again for each file.
+/// The tree must be one that no program can reach yet, because its names are resolved again for
+/// each file.
 pub(crate) fn give(path: &Path, user: u32) -> io::Result<()> {
     let metadata = fs::symlink_metadata(path)?;
     // A file with several names is shared with other runs, and has its owner already.

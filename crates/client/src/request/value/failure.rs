@@ -98,8 +98,8 @@ pub fn signal_number(word: &str) -> Option<u8> {
         .map(|(_, number)| number as u8)
 }
 
-/// A signal before the time limit, such as `USR1@90s`. A plain number is in seconds, and the default is 60. A target
-/// such as `children:` may precede the signal.
+/// A signal before the time limit, such as `USR1@90s`. A plain number is in seconds, and the
+/// default is 60. A target such as `children:` may precede the signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Signal(pub EarlySignal);
 

@@ -12,7 +12,8 @@ use crate::{ClientError, JobSelector};
 /// A condition for the start of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum After {
-    /// `job` is a word that selects one job or graph. With `chunk`, only the chunk of that number counts.
+    /// `job` is a word that selects one job or graph. With `chunk`, only the chunk of that number
+    /// counts.
     Job {
         kind: DependencyKind,
         job: String,

@@ -11,8 +11,8 @@ use wire::job::Variables;
 
 use crate::ClientError;
 
-/// Any bytes, such as an argument or a path. In JSON, those that are not UTF-8 are a NUL followed by their base64: no
-/// argument, name or path can contain a NUL.
+/// Any bytes, such as an argument or a path. In JSON, those that are not UTF-8 are a NUL followed
+/// by their base64: no argument, name or path can contain a NUL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Text(pub Vec<u8>);
 
@@ -98,7 +98,8 @@ impl Variable {
     }
 }
 
-/// The content of a program. One that is not UTF-8 is written as `base64:`, followed by its bytes in base64.
+/// The content of a program. One that is not UTF-8 is written as `base64:`, followed by its bytes
+/// in base64.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProgramBytes(pub Vec<u8>);
 

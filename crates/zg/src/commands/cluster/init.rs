@@ -11,9 +11,10 @@ use wire::Role;
 
 /// Create the files of a new cluster whose processes you start one by one
 ///
-/// `zg server init` is the shorter way. This command writes DIR/NAME for each process: copy that directory to its
-/// machine. DIR itself is the operator's cluster directory (ZG_CLUSTER=DIR). One master is enough to start: all
-/// other processes can join later with an invitation. See: zg invite --help
+/// `zg server init` is the shorter way. This command writes DIR/NAME for each process: copy that
+/// directory to its machine. DIR itself is the operator's cluster directory (ZG_CLUSTER=DIR). One
+/// master is enough to start: all other processes can join later with an invitation. See: zg invite
+/// --help
 #[derive(Args)]
 pub struct InitCommand {
     /// Directory to create

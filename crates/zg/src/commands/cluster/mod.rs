@@ -1,4 +1,5 @@
-//! `zg cluster`: chooses among clusters, sets the pools of one, and creates the files for processes that are started one by one.
+//! `zg cluster`: chooses among clusters, sets the pools of one, and creates the files for processes
+//! that are started one by one.
 
 mod init;
 pub mod known;

@@ -25,7 +25,8 @@ pub struct MoveCommand {
     /// Public key of the master
     #[arg(value_parser = parse_master_key)]
     key: wire::ClientKey,
-    /// Directory of a node, a server or a client [default: those of this user in their usual places]
+    /// Directory of a node, a server or a client [default: those of this user in their usual
+    /// places]
     #[arg(long = "dir", value_name = "DIR")]
     dirs: Vec<PathBuf>,
 }

@@ -9,8 +9,9 @@ use wire::{BuildName, ErrorCode, Role};
 
 /// Switch all masters to the build that is installed on them, whether it is newer or older
 ///
-/// First install zg on each master and restart it; it goes on with the build that it had. `zg status` shows when all
-/// are ready. If the installed build cannot load the cluster's state, nothing changes. Running chunks go on.
+/// First install zg on each master and restart it; it goes on with the build that it had.
+/// `zg status` shows when all are ready. If the installed build cannot load the cluster's state,
+/// nothing changes. Running chunks go on.
 #[derive(Args)]
 pub struct UpgradeCommand;
 

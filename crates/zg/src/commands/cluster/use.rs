@@ -16,7 +16,8 @@ use super::known::{known_clusters, warn_of_variable};
 /// them, commands use the running `zg dev`.
 #[derive(Args)]
 pub struct UseCommand {
-    /// Name from `zg cluster list`, `dev` for the running zg dev, or a cluster directory to add to the list
+    /// Name from `zg cluster list`, `dev` for the running zg dev, or a cluster directory to add to
+    /// the list
     #[arg(value_name = "CLUSTER")]
     name: String,
 }

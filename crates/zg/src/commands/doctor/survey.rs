@@ -27,7 +27,8 @@ pub enum Dialed {
 
 pub struct MasterAnswer {
     pub health: MasterHealth,
-    /// By how many microseconds its clock is certainly ahead of this machine's; negative if it is behind.
+    /// By how many microseconds its clock is certainly ahead of this machine's; negative if it is
+    /// behind.
     pub ahead_us: i64,
 }
 

@@ -122,7 +122,8 @@ fn write_to(
     // Symlinks are followed, as by cp.
     let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
     if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
-        // Write directly to a device or pipe. A rename would replace it, and root could even replace /dev/null.
+        // Write directly to a device or pipe. A rename would replace it, and root could even
+        // replace /dev/null.
         let mut device = std::fs::File::options()
             .write(true)
             .open(path)
@@ -158,8 +159,8 @@ fn write_to(
     copied
 }
 
-/// Opens the temporary file for `path`. To resume the download of a whole file, the temporary file of an earlier
-/// attempt is reused, unless another process is writing to it.
+/// Opens the temporary file for `path`. To resume the download of a whole file, the temporary file
+/// of an earlier attempt is reused, unless another process is writing to it.
 fn open_partial(path: &Path, address: FileAddress) -> io::Result<(PathBuf, File)> {
     if address.piece.is_none() {
         let name = address.file.to_string();

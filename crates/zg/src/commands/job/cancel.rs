@@ -34,7 +34,8 @@ impl CancelCommand {
         let named = match selector {
             Selector::Jobs(jobs) => {
                 let all = |job: JobRecord| (job, ChunkRange::new(0, u32::MAX));
-                // Cancel the newest job first. Otherwise, canceling a job could start a later job that waits for it to end.
+                // Cancel the newest job first. Otherwise, canceling a job could start a later job
+                // that waits for it to end.
                 ranges.extend(
                     connection
                         .select_parts(jobs, false)?
@@ -75,7 +76,8 @@ impl CancelCommand {
         let (key, value) = one_or_all(&named, values);
         output.value(key, value, || {
             let line = |(job, count): &(JobRecord, u64)| match count {
-                // The job has ended in the meantime, perhaps because it depended on another canceled job.
+                // The job has ended in the meantime, perhaps because it depended on another
+                // canceled job.
                 0 => format!("job {}: nothing to cancel\n", job.number),
                 1 => format!("job {}: 1 chunk canceled\n", job.number),
                 _ => format!("job {}: {count} chunks canceled\n", job.number),

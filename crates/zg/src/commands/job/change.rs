@@ -27,7 +27,8 @@ pub fn resolve(connection: &mut Connection, word: &mut String) -> Result<(), Fai
     Ok(())
 }
 
-/// Applies changes to the selected jobs that have not ended. `verb` names the change in the output, e.g. "held".
+/// Applies changes to the selected jobs that have not ended. `verb` names the change in the output,
+/// e.g. "held".
 pub fn change(
     connection: &mut Connection,
     output: &Output,

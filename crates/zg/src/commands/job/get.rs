@@ -1,5 +1,5 @@
-//! `zg job get` and `--get`: copies results to this machine. A local file is never deleted, and is replaced only if its
-//! content is on the cluster, or with `--force`.
+//! `zg job get` and `--get`: copies results to this machine. A local file is never deleted, and is
+//! replaced only if its content is on the cluster, or with `--force`.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -27,8 +27,9 @@ use crate::ui::results::{self, Selection};
 
 /// Copy the result files of a job to this machine
 ///
-/// For an array, each chunk has a directory. A local file is replaced only if an earlier get wrote it or it was sent
-/// to the job, and it has not changed since. Large files that are already complete are not copied again.
+/// For an array, each chunk has a directory. A local file is replaced only if an earlier get wrote
+/// it or it was sent to the job, and it has not changed since. Large files that are already
+/// complete are not copied again.
 #[derive(Args)]
 pub struct GetCommand {
     #[command(flatten)]

@@ -51,8 +51,9 @@ impl LogsCommand {
 
             for chunk in &chunks {
                 let mut streams = options.streams(table.as_ref(), job.array.number(chunk.chunk));
-                // A running chunk may be listed as waiting, because masters track only the first thousand running ranges. So
-                // if only one chunk is selected, try to read its output even if it is listed as waiting.
+                // A running chunk may be listed as waiting, because masters track only the first
+                // thousand running ranges. So if only one chunk is selected, try to read its output
+                // even if it is listed as waiting.
                 if chunk.state.is_terminal()
                     || options
                         .attempt

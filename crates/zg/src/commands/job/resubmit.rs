@@ -12,9 +12,10 @@ use crate::commands::submit::attend::Attendance;
 
 /// Submit a job, or some of its chunks, again as a new job
 ///
-/// The new job has the same command, options and stored files, and its chunks have the same numbers and rows. It
-/// starts immediately, even if the old one was held or had dependencies. With 36.failed, it also has the results of
-/// the chunks that have finished. To run them with changed files, repeat the command with --resume.
+/// The new job has the same command, options and stored files, and its chunks have the same numbers
+/// and rows. It starts immediately, even if the old one was held or had dependencies. With
+/// 36.failed, it also has the results of the chunks that have finished. To run them with changed
+/// files, repeat the command with --resume.
 #[derive(Args)]
 pub struct ResubmitCommand {
     /// A job or some of its chunks, e.g. 36, 36.failed or 36.1-3

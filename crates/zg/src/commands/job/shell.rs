@@ -32,8 +32,8 @@ const SIZE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Open a shell in a running chunk, or in the files of a chunk that has ended
 ///
-/// For a running chunk, the shell has the program's files, environment and permissions, whichever machine it runs
-/// on. Otherwise the shell starts on this machine, in a copy of the chunk's files.
+/// For a running chunk, the shell has the program's files, environment and permissions, whichever
+/// machine it runs on. Otherwise the shell starts on this machine, in a copy of the chunk's files.
 #[derive(Args)]
 pub struct ShellCommand {
     /// A chunk, e.g. 36.1
@@ -95,8 +95,8 @@ fn with_shell(command: &[OsString]) -> Vec<OsString> {
     }
 }
 
-/// Runs a command with the files, environment and permissions of a running program. Returns its exit code, or `None` if
-/// the chunk is not running.
+/// Runs a command with the files, environment and permissions of a running program. Returns its
+/// exit code, or `None` if the chunk is not running.
 fn beside_program(
     connection: &mut Connection,
     job: &JobRecord,
@@ -130,7 +130,8 @@ fn beside_program(
     ended
 }
 
-/// Relays input and output until the command ends. Returns its exit code, or `None` if the chunk is not running.
+/// Relays input and output until the command ends. Returns its exit code, or `None` if the chunk is
+/// not running.
 fn converse(
     connection: &mut Connection,
     session: &mut Session,

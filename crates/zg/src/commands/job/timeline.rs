@@ -11,7 +11,8 @@ use terminal::output;
 use wire::record::{ChunkRecord, JobRecord, NodeRecord};
 use wire::{NodeId, WallTime};
 
-/// Print a trace of when and where a job's chunks ran, for https://ui.perfetto.dev or chrome://tracing
+/// Print a trace of when and where a job's chunks ran, for https://ui.perfetto.dev or
+/// chrome://tracing
 #[derive(Args)]
 pub struct TimelineCommand {
     /// A job or some of its chunks, e.g. 36, 36.failed or 36.1-3
@@ -32,7 +33,8 @@ impl TimelineCommand {
     }
 }
 
-/// Builds the trace, with one process per worker. Chunks that overlap in time go into different threads (rows).
+/// Builds the trace, with one process per worker. Chunks that overlap in time go into different
+/// threads (rows).
 fn trace(job: &JobRecord, chunks: &[ChunkRecord], nodes: &[NodeRecord], now: WallTime) -> Value {
     let mut ran: Vec<&ChunkRecord> = chunks.iter().collect();
     ran.sort_by_key(|chunk| chunk.started_at);

@@ -22,9 +22,10 @@ const VERIFIED_FILE: &str = "audited";
 
 /// Verify the ledger's history
 ///
-/// Replays the ledger's whole journal on this machine, and checks every signature, sum and hash. The last hash must
-/// match the masters' hash, and the history must contain the last record that this machine has verified before. If an
-/// upgrade has changed the rules, only the hashes of the records before it are checked.
+/// Replays the ledger's whole journal on this machine, and checks every signature, sum and hash.
+/// The last hash must match the masters' hash, and the history must contain the last record that
+/// this machine has verified before. If an upgrade has changed the rules, only the hashes of the
+/// records before it are checked.
 #[derive(Args)]
 pub struct AuditCommand {
     /// Go on although a restore has dropped records
@@ -172,7 +173,8 @@ fn loss_text(restore: &RestoreRecord, verified: u64) -> String {
     )
 }
 
-/// The newest record that an audit has verified. Masters that change an earlier one cannot get the same hash.
+/// The newest record that an audit has verified. Masters that change an earlier one cannot get the
+/// same hash.
 #[derive(PartialEq, Eq, Default)]
 struct VerifiedRecord {
     /// 0 = there was no audit.
@@ -252,7 +254,8 @@ fn report(
     Ok(0)
 }
 
-/// Replays the complete records up to record `last`, skipping those already replayed. Returns the number of commands.
+/// Replays the complete records up to record `last`, skipping those already replayed. Returns the
+/// number of commands.
 fn take_records(audit: &mut Audit, from: &mut &[u8], last: u64) -> Result<u64, JournalError> {
     let mut commands = 0;
     while audit.number() < last

@@ -12,14 +12,15 @@ use crate::ui::nodes::select_node;
 
 /// Interval for polling a node that is being drained.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Number of consecutive polls that must find the node idle. Workers report their running chunks once a second.
+/// Number of consecutive polls that must find the node idle. Workers report their running chunks
+/// once a second.
 const IDLE_POLLS: u32 = 5;
 
 /// Drain a node so that it can be stopped safely
 ///
-/// A worker finishes its running chunks and returns the waiting ones, a load balancer hands over to another one,
-/// and the files of a storage node are copied to others. The node stays drained across restarts, until
-/// `zg node undrain`. Masters can be stopped at any time.
+/// A worker finishes its running chunks and returns the waiting ones, a load balancer hands over to
+/// another one, and the files of a storage node are copied to others. The node stays drained across
+/// restarts, until `zg node undrain`. Masters can be stopped at any time.
 #[derive(Args)]
 pub struct DrainCommand {
     /// Name of the node, or the beginning of its ID
@@ -39,8 +40,8 @@ impl DrainCommand {
             .drain_node(node.node, true)
             .map_err(|error| Failure::from(error).hint("See: zg node list"))?;
         let mut blocker = stop_blocker(&mut connection, &node)?;
-        // Work that was assigned before the drain may still be on its way to the node, so the node must be idle in several
-        // consecutive polls.
+        // Work that was assigned before the drain may still be on its way to the node, so the node
+        // must be idle in several consecutive polls.
         let mut idle_polls = 0;
         while self.wait && idle_polls < IDLE_POLLS {
             std::thread::sleep(POLL_INTERVAL);

@@ -101,7 +101,8 @@ impl RestartCommand {
     }
 }
 
-/// Waits until these workers have registered again. Fails with the names of those that do not run the installed program.
+/// Waits until these workers have registered again. Fails with the names of those that do not run
+/// the installed program.
 fn wait_for_boots(connection: &mut Connection, workers: &[NodeRecord]) -> Result<(), Failure> {
     let mut left = workers.to_vec();
     let mut failures = Vec::new();

@@ -45,7 +45,8 @@ pub struct OfferedWorker {
 }
 
 impl OfferedWorker {
-    /// Finds the worker among the rows of a view, and returns the arguments that name it in the jobs contract.
+    /// Finds the worker among the rows of a view, and returns the arguments that name it in the
+    /// jobs contract.
     pub fn arguments(
         &self,
         connection: &mut Connection,

@@ -1,4 +1,5 @@
-//! `zg project`: the names that jobs are charged to, their funds, and the workers of others that they pay.
+//! `zg project`: the names that jobs are charged to, their funds, and the workers of others that
+//! they pay.
 
 mod add;
 mod add_member;

@@ -44,8 +44,8 @@ const CARRIED_OVER: [&str; 6] = [
 
 /// Found the cluster again, from a backup or from one surviving master
 ///
-/// Stop all masters first. The cluster goes on with one master, and everything after the backup is lost. Nodes need no
-/// restart. Nothing is deleted until you run `zg cluster resume-deletion`.
+/// Stop all masters first. The cluster goes on with one master, and everything after the backup is
+/// lost. Nodes need no restart. Nothing is deleted until you run `zg cluster resume-deletion`.
 #[derive(Args)]
 pub struct RestoreCommand {
     /// A file from `zg backup`, or the directory of a master or server, which is restored in place
@@ -54,7 +54,8 @@ pub struct RestoreCommand {
     /// Drop this log entry and all later ones, because it crashes the masters
     #[arg(long, value_name = "INDEX")]
     before: Option<u64>,
-    /// The master or server that gets the backup; a new directory becomes a server [default: as for zg server]
+    /// The master or server that gets the backup; a new directory becomes a server [default: as for
+    /// zg server]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Host name or IP address at which other machines reach this one
@@ -257,7 +258,8 @@ impl RestoreCommand {
                 .with("name", &backup.name),
         )?;
 
-        // The state is written before the settings: without it, the master would found an empty cluster.
+        // The state is written before the settings: without it, the master would found an empty
+        // cluster.
         let seen = saved.used;
         let (state, term) = saved.revive(backup.node, new_operator(&dir)?, seen);
         let master = StoppedMaster::open(&own.0).map_err(restore_failure)?;

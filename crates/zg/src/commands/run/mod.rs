@@ -31,8 +31,9 @@ Examples:
 
 /// Submit a job, stream its output, and exit with its exit code
 ///
-/// The output of a single chunk is printed as it is written. If there are several chunks, the output of each is
-/// printed when it ends; --label shows which chunk wrote a line. Ctrl-C cancels the job.
+/// The output of a single chunk is printed as it is written. If there are several chunks, the
+/// output of each is printed when it ends; --label shows which chunk wrote a line. Ctrl-C cancels
+/// the job.
 #[derive(Args)]
 #[command(after_help = EXAMPLES, mut_args = help::shorten)]
 #[command(mut_arg("wait", |wait| wait.hide(true)), mut_arg("follow", |follow| follow.hide(true)))]

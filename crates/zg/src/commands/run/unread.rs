@@ -1,4 +1,5 @@
-//! Detects unread data on standard input, which `zg run` passes to the program only with `--stdin -`.
+//! Detects unread data on standard input, which `zg run` passes to the program only with
+//! `--stdin -`.
 
 use std::fs::File;
 use std::io::{self, Seek};
@@ -10,8 +11,8 @@ pub fn has_data() -> bool {
     has_data_in(io::stdin().as_fd())
 }
 
-/// Checks `input` without blocking: `zg` may have inherited a pipe from a script, and that pipe may stay open and
-/// empty.
+/// Checks `input` without blocking: `zg` may have inherited a pipe from a script, and that pipe may
+/// stay open and empty.
 fn has_data_in(input: BorrowedFd<'_>) -> bool {
     let Ok(mut file) = input.try_clone_to_owned().map(File::from) else {
         return false;

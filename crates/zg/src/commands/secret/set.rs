@@ -14,8 +14,8 @@ use crate::ui::nodes::select_node;
 
 /// Set a secret to the text on standard input, without its last newline
 ///
-/// Jobs get it with --secret NAME. The secret registry:HOST has USER:PASSWORD for the images of your tasks. Root on
-/// a master or on a worker that runs the job can read it, and so can operators.
+/// Jobs get it with --secret NAME. The secret registry:HOST has USER:PASSWORD for the images of
+/// your tasks. Root on a master or on a worker that runs the job can read it, and so can operators.
 #[derive(Args)]
 #[command(
     after_help = "Example:\n  printenv AWS_SECRET_ACCESS_KEY | zg secret set AWS_SECRET_ACCESS_KEY"

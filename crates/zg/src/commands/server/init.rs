@@ -18,9 +18,9 @@ use crate::commands::cluster::known::use_new_cluster;
 
 /// Found a cluster, and run its first server
 ///
-/// A server runs a master, a load balancer, a storage node and a gateway. You become the operator, and `zg` uses
-/// this cluster from now on. Add machines with `zg invite`; with three servers, any one may fail. If the directory
-/// has a server already, this runs it again.
+/// A server runs a master, a load balancer, a storage node and a gateway. You become the operator,
+/// and `zg` uses this cluster from now on. Add machines with `zg invite`; with three servers, any
+/// one may fail. If the directory has a server already, this runs it again.
 #[derive(Args)]
 pub struct InitCommand {
     #[command(flatten)]

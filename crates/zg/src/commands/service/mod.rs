@@ -1,4 +1,5 @@
-//! `zg service`: a container with an open port, as a reservation that this command writes and signs.
+//! `zg service`: a container with an open port, as a reservation that this command writes and
+//! signs.
 
 mod extend;
 mod list;

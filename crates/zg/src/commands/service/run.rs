@@ -33,8 +33,8 @@ const GIB: u64 = 1 << 30;
 
 /// Reserve a node for a container, start it, and print its address
 ///
-/// The container is started again whenever it fails. The node is paid at the price of its offer, for the time that
-/// it is up. The order is public; only the values of secrets are not.
+/// The container is started again whenever it fails. The node is paid at the price of its offer,
+/// for the time that it is up. The order is public; only the values of secrets are not.
 #[derive(Args)]
 #[command(after_help = "Example:\n  zg service run --image nginx.tar --port 80 --for 30d")]
 pub struct RunCommand {
@@ -62,7 +62,8 @@ pub struct RunCommand {
     /// Give the container a secret of yours as a variable; the owner of the node can read it
     #[arg(long, value_name = "NAME")]
     secret: Vec<String>,
-    /// Name or node_id of an offered node; required for the node of another account [default: the cheapest]
+    /// Name or node_id of an offered node; required for the node of another account [default: the
+    /// cheapest]
     #[arg(long)]
     node: Option<String>,
     /// The command [default: the image's own]
@@ -139,8 +140,9 @@ impl RunCommand {
         }
     }
 
-    /// The offer of `--node`, or else the cheapest of the cluster and of this account that has room. Only a node that
-    /// the customer names may belong to somebody else, because it gets the image and the secrets.
+    /// The offer of `--node`, or else the cheapest of the cluster and of this account that has
+    /// room. Only a node that the customer names may belong to somebody else, because it gets the
+    /// image and the secrets.
     fn choose_offer(&self, connection: &mut Connection, output: &Output) -> Result<Value, Failure> {
         let account = connection.own_account()?;
         let own = name_in_ledger(account).to_string();
@@ -320,7 +322,8 @@ fn parse_variable(text: &str) -> Result<(String, String), String> {
         .ok_or_else(|| "use NAME=VALUE".into())
 }
 
-/// True if a program listens behind this address. The worker accepts every connection, and closes it if none does.
+/// True if a program listens behind this address. The worker accepts every connection, and closes
+/// it if none does.
 fn answers(address: &str) -> bool {
     let Ok(mut stream) = TcpStream::connect(address) else {
         return false;

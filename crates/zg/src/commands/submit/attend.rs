@@ -36,9 +36,11 @@ pub struct Attendance {
     /// Wait, then copy the result files to DIR
     #[arg(long, value_name = "DIR", help_heading = COMMON)]
     pub get: Option<PathBuf>,
-    /// Write the job's result files to s3://BUCKET/PREFIX or hdfs://HOST:PORT/PATH, in the layout of --get
+    /// Write the job's result files to s3://BUCKET/PREFIX or hdfs://HOST:PORT/PATH, in the layout
+    /// of --get
     ///
-    /// A second job writes the files of each chunk once it has finished, and replaces objects of the same name.
+    /// A second job writes the files of each chunk once it has finished, and replaces objects of
+    /// the same name.
     #[arg(long, value_name = "URL")]
     pub put: Option<Text>,
     #[command(flatten)]
@@ -71,7 +73,8 @@ pub fn numbered(
 }
 
 impl Attendance {
-    /// Refuses options that would have no effect. `prints` means that the command prints output without `--follow`.
+    /// Refuses options that would have no effect. `prints` means that the command prints output
+    /// without `--follow`.
     pub fn check(&self, prints: bool) -> Result<(), Failure> {
         if let Some(directory) = &self.get {
             refuse_url(
@@ -135,8 +138,8 @@ impl Attendance {
         )
     }
 
-    /// Prints the number of a new job or graph, and waits for it if that is asked for. With an `agreement`, the wait
-    /// ends if the agreement does.
+    /// Prints the number of a new job or graph, and waits for it if that is asked for. With an
+    /// `agreement`, the wait ends if the agreement does.
     pub fn attend(
         &self,
         connection: &mut Connection,

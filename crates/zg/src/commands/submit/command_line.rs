@@ -18,11 +18,13 @@ use wire::job::{replace as replace_all, shell_word};
 pub struct JobCommandLine {
     /// Command to run; it does on a worker what it does here
     ///
-    /// If the command names something in this folder, the folder is sent, and the program runs in a private copy at the
-    /// same path. Its venv or conda environment is sent too. Other programs must be installed on the workers.
+    /// If the command names something in this folder, the folder is sent, and the program runs in a
+    /// private copy at the same path. Its venv or conda environment is sent too. Other programs
+    /// must be installed on the workers.
     ///
-    /// Arguments reach the program as typed, except for the {columns} of the job's table. $ZG_CHUNK is the number of the
-    /// chunk. New and changed files are kept, and /tmp is private. For pipes and variables, use --shell '...'.
+    /// Arguments reach the program as typed, except for the {columns} of the job's table. $ZG_CHUNK
+    /// is the number of the chunk. New and changed files are kept, and /tmp is private. For pipes
+    /// and variables, use --shell '...'.
     #[arg(trailing_var_arg = true, value_name = "COMMAND")]
     pub command: Vec<Text>,
     #[command(flatten)]

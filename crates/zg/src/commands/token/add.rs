@@ -7,11 +7,12 @@ use wire::{AccountId, Duration, Scope};
 
 /// Create an access token; it is shown only once
 ///
-/// Programs send it to the REST API, and people sign in with it on the web page. Keep it secret: anyone who has it
-/// can act as you.
+/// Programs send it to the REST API, and people sign in with it on the web page. Keep it secret:
+/// anyone who has it can act as you.
 #[derive(Args)]
 pub struct AddCommand {
-    /// Permissions: read (list and download), write (also submit and change your jobs) or admin (operator rights)
+    /// Permissions: read (list and download), write (also submit and change your jobs) or admin
+    /// (operator rights)
     #[arg(value_parser = parse_scope, default_value = "write")]
     scope: Scope,
     /// Time until the token expires, or: never

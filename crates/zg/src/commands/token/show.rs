@@ -21,8 +21,8 @@ const GATEWAY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Print the address of the gateway and a token, for your programs on this machine
 ///
-/// The token is kept in the cluster directory, and replaced a month before it expires. To set both variables:
-/// export $(zg token show)
+/// The token is kept in the cluster directory, and replaced a month before it expires. To set both
+/// variables: export $(zg token show)
 #[derive(Args)]
 pub struct ShowCommand;
 

@@ -17,8 +17,9 @@ type LimitChoice = Option<LimitSetting>;
 
 /// Show or set the limits of an account
 ///
-/// A value of none means no limit, and default removes the account's own value. Over --cpus or --gpus, chunks wait.
-/// Over the other limits, new jobs and files are refused. Running chunks go on, and their results are kept.
+/// A value of none means no limit, and default removes the account's own value. Over --cpus or
+/// --gpus, chunks wait. Over the other limits, new jobs and files are refused. Running chunks go
+/// on, and their results are kept.
 #[derive(Args)]
 pub struct LimitCommand {
     /// Name of an account, operator, or default for all accounts that have no value of their own

@@ -7,8 +7,9 @@ use wire::change::NamedUser;
 
 /// Run an account's programs as a Unix user on the workers
 ///
-/// The account can then use --cwd, --stdout and --stderr with this user's files. The user must exist on the workers
-/// with the same name and ID. By default, each account runs under its own user ID.
+/// The account can then use --cwd, --stdout and --stderr with this user's files. The user must
+/// exist on the workers with the same name and ID. By default, each account runs under its own user
+/// ID.
 #[derive(Args)]
 pub struct SetUnixUserCommand {
     name: AccountId,

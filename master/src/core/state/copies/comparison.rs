@@ -144,7 +144,8 @@ impl AcceptedJob {
 }
 
 impl State {
-    /// Decides the chunks in `ended` that have a majority, and deals with those that can no longer get one.
+    /// Decides the chunks in `ended` that have a majority, and deals with those that can no longer
+    /// get one.
     pub(super) fn compare(
         &mut self,
         original: JobId,

@@ -196,7 +196,8 @@ impl AccountDirectory {
         });
 
         if self.keys.len() >= KEYS_MAX {
-            // Revoked keys of the first nodes and operators stay listed, or their certificates would admit them again.
+            // Revoked keys of the first nodes and operators stay listed, or their certificates
+            // would admit them again.
             let is_seed =
                 |key: &ListedKey| key.usage == KeyUse::Revoked && key.invitation.is_none();
             self.drop_keys(|_, key| !is_seed(key) && !key.is_usable());
@@ -227,7 +228,8 @@ impl AccountDirectory {
         ))
     }
 
-    /// Registers the key of an invited person, or of an invited node. A repeated request changes nothing.
+    /// Registers the key of an invited person, or of an invited node. A repeated request changes
+    /// nothing.
     pub(in crate::core::state) fn join(
         &mut self,
         invitation: ClientKey,

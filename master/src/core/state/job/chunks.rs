@@ -15,7 +15,8 @@ use super::changes::{JobChanges, JobEnd, Retry, TERMINAL};
 use super::dependencies::{EndedChunks, Settled};
 use super::{AcceptedJob, FailedRun};
 
-/// Delay before a chunk that the engine could not serve runs again, so that lasting trouble causes no busy loop.
+/// Delay before a chunk that the engine could not serve runs again, so that lasting trouble causes
+/// no busy loop.
 const INTERRUPTED_WAIT_MS: u64 = 1_000;
 
 impl AcceptedJob {
@@ -51,8 +52,9 @@ impl AcceptedJob {
         changes
     }
 
-    /// Applies failures of one attempt. Each chunk whose current attempt is `attempt` is retried or marked as failed;
-    /// others are unaffected. `memory_max` is the memory of the largest worker, in bytes; retries never request more.
+    /// Applies failures of one attempt. Each chunk whose current attempt is `attempt` is retried or
+    /// marked as failed; others are unaffected. `memory_max` is the memory of the largest worker,
+    /// in bytes; retries never request more.
     pub fn fail(
         &mut self,
         worker: NodeId,
@@ -87,8 +89,8 @@ impl AcceptedJob {
         changes
     }
 
-    /// Raises the job's memory limit if one of these chunks ran out of memory and is retried: to twice the requested
-    /// amount after the first failure, four times after the second, and so on.
+    /// Raises the job's memory limit if one of these chunks ran out of memory and is retried: to
+    /// twice the requested amount after the first failure, four times after the second, and so on.
     fn grow(
         &mut self,
         piece: ChunkRange,
@@ -153,8 +155,8 @@ impl AcceptedJob {
         }
     }
 
-    /// Applies the loss of a worker. Chunks at that attempt are retried, or fail if they reached the crash limit. An
-    /// orderly stop does not count as a crash.
+    /// Applies the loss of a worker. Chunks at that attempt are retried, or fail if they reached
+    /// the crash limit. An orderly stop does not count as a crash.
     pub fn lose(
         &mut self,
         range: ChunkRange,
@@ -233,8 +235,8 @@ impl AcceptedJob {
         has_survived
     }
 
-    /// Cancels all chunks of the range that have not ended. `running` lists the running chunks and their workers,
-    /// sorted and without overlaps. Entries for outdated attempts are ignored.
+    /// Cancels all chunks of the range that have not ended. `running` lists the running chunks and
+    /// their workers, sorted and without overlaps. Entries for outdated attempts are ignored.
     pub fn cancel(
         &mut self,
         range: ChunkRange,
@@ -270,8 +272,8 @@ impl AcceptedJob {
         changes
     }
 
-    /// Updates the dependencies after chunks of the job `parent` have ended. Returns the chunks whose dependencies are
-    /// now met, and aborts those that can never start.
+    /// Updates the dependencies after chunks of the job `parent` have ended. Returns the chunks
+    /// whose dependencies are now met, and aborts those that can never start.
     pub fn settle(
         &mut self,
         parent: JobId,

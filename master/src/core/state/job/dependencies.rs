@@ -1,7 +1,7 @@
 //! Dependencies of a job's chunks on other jobs, or on single chunks of other jobs.
 //!
-//! Load balancers do not track dependencies: events announce which chunks may start. The cost of a change depends on
-//! the number of ranges, not of chunks.
+//! Load balancers do not track dependencies: events announce which chunks may start. The cost of a
+//! change depends on the number of ranges, not of chunks.
 
 use wire::job::Dependency;
 use wire::{ArraySpec, ChunkRange, ChunkSet, ChunkState, DependencyKind, JobId, JobState};
@@ -82,7 +82,8 @@ impl EndedChunks {
         }
     }
 
-    /// How the subject of a dependency has ended. A single chunk ends as a job of that one chunk would.
+    /// How the subject of a dependency has ended. A single chunk ends as a job of that one chunk
+    /// would.
     fn end_of(&self, on: &Dependency) -> Option<JobState> {
         let Some(number) = on.chunk else {
             return self.job;

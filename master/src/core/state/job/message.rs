@@ -1,4 +1,5 @@
-//! The `submit_job` message of a job. The masters keep it as it came, until the job has ended and shrinks to a summary.
+//! The `submit_job` message of a job. The masters keep it as it came, until the job has ended and
+//! shrinks to a summary.
 
 use wire::job::{Input, JobAdditions, JobBody, JobCache, JobSpec};
 use wire::{DecodeError, FileId, FixedPart, JobId, Record, SubmitJob, ToMaster};
@@ -73,7 +74,8 @@ impl AcceptedJob {
         self.has_definition.then_some(&self.frame)
     }
 
-    /// Replaces the message of an ended job with its summary. The program and the environment can take 1 MiB.
+    /// Replaces the message of an ended job with its summary. The program and the environment can
+    /// take 1 MiB.
     pub fn drop_definition(&mut self) {
         self.frame = self.summary_frame();
         self.has_definition = false;
@@ -81,7 +83,8 @@ impl AcceptedJob {
         self.settings = self.read_settings().expect("it was just encoded");
     }
 
-    /// The `submit_job` message with only the parts that are displayed: without the program and the environment.
+    /// The `submit_job` message with only the parts that are displayed: without the program and the
+    /// environment.
     pub fn summary_frame(&self) -> Vec<u8> {
         let (fixed, body) = self.message();
         let spec = body.submitted_spec().expect(DECODED);
@@ -124,7 +127,8 @@ impl AcceptedJob {
         fixed.frame(fixed.header.sender(), &kept)
     }
 
-    /// The `submit_job` message of a job that the masters derive from this one. It has the same spec, byte for byte.
+    /// The `submit_job` message of a job that the masters derive from this one. It has the same
+    /// spec, byte for byte.
     pub fn frame_with(&self, job: JobId, additions: &JobAdditions) -> Vec<u8> {
         let (fixed, body) = self.message();
         let body = JobBody {

@@ -1,8 +1,9 @@
-//! Remains: outputs that are not the result of their chunk. They come from earlier attempts, from canceled runs, and
-//! from runs that have not ended.
+//! Remains: outputs that are not the result of their chunk. They come from earlier attempts, from
+//! canceled runs, and from runs that have not ended.
 //!
-//! Remains never change the state of a chunk. They may arrive after the chunk or its job has ended, and after its
-//! record has moved to a segment. They are deleted some time after the end of the job.
+//! Remains never change the state of a chunk. They may arrive after the chunk or its job has ended,
+//! and after its record has moved to a segment. They are deleted some time after the end of the
+//! job.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,20 +94,23 @@ impl Remains {
     }
 }
 
-/// True if `new` replaces the known record of the same attempt. The output of a running program is saved periodically,
-/// with the cause `WorkerLost`. A later save or the final record replaces it; the final record is never replaced.
+/// True if `new` replaces the known record of the same attempt. The output of a running program is
+/// saved periodically, with the cause `WorkerLost`. A later save or the final record replaces it;
+/// the final record is never replaced.
 fn replaces(new: &ChunkResult, known: &ChunkResult) -> bool {
     known.cause == Cause::WorkerLost
         && (new.cause != Cause::WorkerLost || new.finished_at() > known.finished_at())
 }
 
 impl AcceptedJob {
-    /// True if the chunk has a result that makes this record redundant. `is_success` is true if this run succeeded.
+    /// True if the chunk has a result that makes this record redundant. `is_success` is true if
+    /// this run succeeded.
     ///
     /// This depends only on the chunk's state, because its record may have moved to a segment.
     fn has_result(&self, chunk: u32, is_success: bool, result: &ChunkResult) -> bool {
         match self.ended_state(chunk) {
-            // A periodic save may be the only record of its attempt, so keep it even if a later attempt has succeeded.
+            // A periodic save may be the only record of its attempt, so keep it even if a later
+            // attempt has succeeded.
             _ if result.cause == Cause::WorkerLost => false,
             Some(ChunkState::Canceled | ChunkState::Aborted) => false,
             Some(_) => true,
@@ -134,8 +138,9 @@ impl AcceptedJob {
             })
     }
 
-    /// Keeps the remains of these runs, and drops the partial outputs that were saved while they ran. Call this after
-    /// applying their results. Returns the number of changed chunks, and the files that are no longer used.
+    /// Keeps the remains of these runs, and drops the partial outputs that were saved while they
+    /// ran. Call this after applying their results. Returns the number of changed chunks, and the
+    /// files that are no longer used.
     pub fn keep_remains(
         &mut self,
         worker: NodeId,

@@ -11,7 +11,8 @@ use wire::{Cause, FileAddress, OutputStream};
 /// Number of a job's first chunks among which an example is looked for, at a time.
 const PAGE_CHUNKS: u32 = 1_000;
 
-/// Says in which files the kept copies of a job differ, for its first chunk without a majority. `None` if it has none.
+/// Says in which files the kept copies of a job differ, for its first chunk without a majority.
+/// `None` if it has none.
 pub fn of_job(connection: &mut Connection, job: &JobRecord) -> Result<Option<String>, Failure> {
     if job.kept_copies.is_empty() || job.counts.failed == 0 {
         return Ok(None);

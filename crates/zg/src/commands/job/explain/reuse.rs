@@ -1,6 +1,7 @@
 //! Says how many chunks of a cached job were reused, and why the others ran.
 //!
-//! A key does not say what it was made of, so the reasons come from comparing the definitions of two jobs.
+//! A key does not say what it was made of, so the reasons come from comparing the definitions of
+//! two jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -143,7 +144,8 @@ struct JobComparison {
     table: client::LoadedTable,
     /// The first difference that concerns all chunks.
     shared: Option<String>,
-    /// The index and state of each chunk of the earlier job, by its row, or by its number if it has no table.
+    /// The index and state of each chunk of the earlier job, by its row, or by its number if it has
+    /// no table.
     counterparts: BTreeMap<Vec<u8>, (u32, ChunkState)>,
     /// The files of single chunks, earlier and now.
     files: Option<(SentChunkFiles, SentChunkFiles)>,

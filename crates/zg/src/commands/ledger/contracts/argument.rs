@@ -1,4 +1,5 @@
-//! Command-line arguments of ledger commands, generated from the arguments of their actions in `ledger::action`.
+//! Command-line arguments of ledger commands, generated from the arguments of their actions in
+//! `ledger::action`.
 
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, ArgMatches};
@@ -65,7 +66,8 @@ fn id(name: &str) -> String {
 }
 
 impl CommandSpec {
-    /// Returns the default of an argument. Positional arguments of an action and filters of a list have none.
+    /// Returns the default of an argument. Positional arguments of an action and filters of a list
+    /// have none.
     fn default_of(&self, name: &str) -> ArgumentDefault {
         match self.operation {
             Operation::List(..) | Operation::Quote if !self.is_in_path(name) => {

@@ -1,6 +1,7 @@
 //! Encrypted letters between the client and the workers of an agreement (ledger spec §4.8).
 //!
-//! The text is encrypted as a libsodium sealed box, with the recipient's public key converted to X25519.
+//! The text is encrypted as a libsodium sealed box, with the recipient's public key converted to
+//! X25519.
 
 use client::Connection;
 use client::key::Secret;
@@ -54,8 +55,8 @@ impl ReceivedLetter {
 }
 
 impl SigningAccount {
-    /// Encrypts and signs a letter about an agreement to the owner of the public key `to`. Sending it twice has no
-    /// further effect.
+    /// Encrypts and signs a letter about an agreement to the owner of the public key `to`. Sending
+    /// it twice has no further effect.
     pub fn letter(
         &self,
         cluster: [u8; 16],
@@ -124,7 +125,8 @@ mod tests {
 
     use super::*;
 
-    /// A random generator that returns the ephemeral secret of the test vector: 32 bytes with the value 9.
+    /// A random generator that returns the ephemeral secret of the test vector: 32 bytes with the
+    /// value 9.
     struct Nines;
 
     impl RngCore for Nines {

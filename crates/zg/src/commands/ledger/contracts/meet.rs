@@ -1,8 +1,9 @@
-//! `zg ledger market meet`: the client and the workers of an agreement exchange their endpoints (ledger spec §4.8).
+//! `zg ledger market meet`: the client and the workers of an agreement exchange their endpoints
+//! (ledger spec §4.8).
 //!
-//! At first they have only each other's public keys, so they exchange encrypted letters through the masters. Letters
-//! can be lost. The client repeats its requests until every worker has answered. A worker that receives no request
-//! answers anyway.
+//! At first they have only each other's public keys, so they exchange encrypted letters through the
+//! masters. Letters can be lost. The client repeats its requests until every worker has answered. A
+//! worker that receives no request answers anyway.
 
 use client::report::Failure;
 use client::{Connection, escaped};
@@ -125,8 +126,8 @@ fn find_workers(
             LetterText::Endpoint(endpoint) => Some(endpoint),
             LetterText::EndpointRequest => None,
         });
-        // Letters expire, so fall back to the endpoint in the worker's acknowledgement, which is empty if the worker
-        // never answered.
+        // Letters expire, so fall back to the endpoint in the worker's acknowledgement, which is
+        // empty if the worker never answered.
         let endpoint = answers
             .chain(worker["endpoint"].as_str())
             .find(|endpoint| !endpoint.is_empty());

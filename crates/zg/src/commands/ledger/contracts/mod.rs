@@ -181,11 +181,12 @@ impl<P> LedgerSubcommand<P> {
     }
 }
 
-/// Returns the ledger account of an invited user, which is derived from the name in the user's certificate. `None` for
-/// operators.
+/// Returns the ledger account of an invited user, which is derived from the name in the user's
+/// certificate. `None` for operators.
 pub fn own_account(cluster: &Cluster) -> Option<Name> {
     let name = Name::of(cluster.certificate.name()?.parse().ok()?);
-    // Operators sign with the key of the account `operator`, whatever the name in their certificate.
+    // Operators sign with the key of the account `operator`, whatever the name in their
+    // certificate.
     let is_operator = key::path_of(&cluster.dir, OPERATOR.parse().ok()?).exists();
     (key::path_of(&cluster.dir, name).exists() || !is_operator).then_some(name)
 }
@@ -221,7 +222,8 @@ fn act(context: &Context, kind: Kind, name: Name, arguments: Map<String, Value>)
         outcome,
     } = reply;
     let result = action::result(kind, &outcome?)?;
-    // If no worker fits a purchase, the ledger accepts the command but creates no agreement, and returns a reason.
+    // If no worker fits a purchase, the ledger accepts the command but creates no agreement, and
+    // returns a reason.
     let is_refused = result["reason"]
         .as_str()
         .is_some_and(|reason| !reason.is_empty());
@@ -236,8 +238,8 @@ fn act(context: &Context, kind: Kind, name: Name, arguments: Map<String, Value>)
 
     if kind == Kind::BuyContract && !is_refused {
         let agreement = plain(&result["address"]);
-        // Ask the workers for their endpoints. The purchase is valid even if these requests are lost, and
-        // `zg ledger market meet` sends them again.
+        // Ask the workers for their endpoints. The purchase is valid even if these requests are
+        // lost, and `zg ledger market meet` sends them again.
         let _ = meet::endpoint_requests(&mut connection, &account, &agreement)
             .and_then(|requests| meet::send(&mut connection, &requests));
         context.output.note(&format!(

@@ -21,7 +21,8 @@ pub struct SigningAccount {
 }
 
 impl SigningAccount {
-    /// Loads the key of an account. If it is the account of this login, a missing key is made and authorized first.
+    /// Loads the key of an account. If it is the account of this login, a missing key is made and
+    /// authorized first.
     pub fn open(connection: &mut Connection, name: Name) -> Result<Self, Failure> {
         let dir = connection.cluster().dir.clone();
         if name == name_in_ledger(connection.own_account()?) {
@@ -86,8 +87,8 @@ impl SigningAccount {
         Ok(connection.view(&format!("accounts/{}", self.name))?.body)
     }
 
-    /// Adds the signature argument that some actions take. Unlike the command's own signature, it stays in the ledger's
-    /// state.
+    /// Adds the signature argument that some actions take. Unlike the command's own signature, it
+    /// stays in the ledger's state.
     fn sign_arguments(
         &self,
         connection: &mut Connection,
@@ -95,7 +96,8 @@ impl SigningAccount {
         arguments: &mut Map<String, Value>,
     ) -> Result<(), Failure> {
         let (signature, tid) = match kind {
-            // The reservation is for another customer, whose signature must be passed as an argument.
+            // The reservation is for another customer, whose signature must be passed as an
+            // argument.
             Kind::RegisterReservation if arguments.contains_key("customer_tid") => return Ok(()),
             Kind::RegisterReservation => ("customer_signature", Some("customer_tid")),
             Kind::SignProvision | Kind::SignFarmer | Kind::SignDelete => ("signature", Some("tid")),
@@ -126,7 +128,8 @@ impl SigningAccount {
     }
 }
 
-/// Gives amounts such as `50 ZIG` all decimals of their token. The ledger reports whatever else is wrong with them.
+/// Gives amounts such as `50 ZIG` all decimals of their token. The ledger reports whatever else is
+/// wrong with them.
 fn add_decimals(connection: &mut Connection, kind: Kind, arguments: &mut Map<String, Value>) {
     let contract = ["contract", "tokencontract"]
         .iter()
@@ -229,8 +232,8 @@ fn read(path: &str) -> Result<Vec<u8>, Failure> {
     Ok(bytes)
 }
 
-/// Creates a key, and registers an account for it or adds it to the account of this login. The key is kept on disk, so a
-/// lost answer does not matter: repeating the call finds the same account.
+/// Creates a key, and registers an account for it or adds it to the account of this login. The key
+/// is kept on disk, so a lost answer does not matter: repeating the call finds the same account.
 pub fn register(
     connection: &mut Connection,
     name: Name,
@@ -283,8 +286,8 @@ pub fn register(
     Ok(json!({ "account": name.to_string(), "tid": tid, "pubkey": pubkey, "key": path }))
 }
 
-/// Authorizes the signing key of a new login, so that its account can be paid. Errors are ignored: the cluster may have
-/// no ledger yet, and the first signed command tries again.
+/// Authorizes the signing key of a new login, so that its account can be paid. Errors are ignored:
+/// the cluster may have no ledger yet, and the first signed command tries again.
 pub fn register_person(connection: &mut Connection, account: AccountId) {
     let _ = SigningAccount::open(connection, name_in_ledger(account));
 }

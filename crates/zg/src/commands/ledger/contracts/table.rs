@@ -1,4 +1,5 @@
-//! The table of all ledger commands: `zg task`, those below `zg ledger`, and the offers of `zg node`.
+//! The table of all ledger commands: `zg task`, those below `zg ledger`, and the offers of
+//! `zg node`.
 //!
 //! A new ledger action needs a line here, and its arguments in `ledger::action`.
 
@@ -31,8 +32,8 @@ pub enum Operation {
     Quote,
     /// Shows the object at a path. Names in braces are arguments.
     Show(&'static str),
-    /// Shows a list as a table. The fields are the list's path, the names of its filters, and the table's columns; the
-    /// last two are separated by spaces. Columns with a '>' are right-aligned.
+    /// Shows a list as a table. The fields are the list's path, the names of its filters, and the
+    /// table's columns; the last two are separated by spaces. Columns with a '>' are right-aligned.
     List(&'static str, &'static str, &'static str),
 }
 

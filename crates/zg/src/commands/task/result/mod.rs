@@ -1,4 +1,5 @@
-//! `zg task result`: the results of tasks. A result is one run of a task, and a detail is one of its executions.
+//! `zg task result`: the results of tasks. A result is one run of a task, and a detail is one of
+//! its executions.
 
 mod cancel;
 mod details;
