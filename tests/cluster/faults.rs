@@ -1,7 +1,7 @@
 //! Kills, stops, drains and replaces nodes in a cluster that survives the loss of one node of each
 //! role.
 //!
-//! The simulator checks the guarantees under all kinds of faults, and `cargo xtask nemesis` injects
+//! The simulator checks the guarantees under all kinds of faults, and `cargo xtask soak nemesis` injects
 //! many more faults into real processes. These tests cover the commands that people use, and check
 //! that no chunk runs twice.
 

@@ -1,8 +1,8 @@
 //! The life of a chunk on a worker: inputs, slots, time limits and outputs.
 
 use crate::scenario::{self, LB1, MASTER, Scenario, a_worker, job};
-use wire::job::{Input, JobSpec};
-use wire::{Duration, FileId, FixedPart, NodeId, ReadOutput, RequeueChunk, WorkerRequest};
+use wire::job::Input;
+use wire::{Duration, FixedPart, NodeId, ReadOutput, RequeueChunk, WorkerRequest};
 use worker::core::{Disturbance, Event, RunEnd, StartTrouble};
 
 const J1: u8 = 1;

@@ -162,10 +162,9 @@ fn descendants(pid: u32, depth: u32) -> Vec<u32> {
 /// in the sandbox.
 fn kill_slowly(slot: u32, traced: u32) -> Pid {
     // SAFETY: this request takes no pointers.
-    assert_eq!(
-        unsafe { libc::ptrace(libc::PTRACE_SEIZE, traced, 0_usize, 0_usize) },
-        0
-    );
+    let result = unsafe { libc::ptrace(libc::PTRACE_SEIZE, traced, 0_usize, 0_usize) };
+    assert_eq!(result, 0);
+
     let pid = |pid: u32| Pid::from_raw(pid as i32).expect("not zero");
     kill_process(pid(slot), Signal::KILL).expect("it runs");
     wait_until("the traced process is killed", TIMEOUT, || {

@@ -1,4 +1,4 @@
-//! Load for `cargo xtask nemesis`: clients that send requests without pause, and record the
+//! Load for `cargo xtask soak nemesis`: clients that send requests without pause, and record the
 //! answers.
 //!
 //! `load CLUSTER JOURNAL` prints the history, one `HistoryLine` for each event. Each line of

@@ -11,7 +11,7 @@ use terminal::output;
 use wire::record::{ChunkRecord, JobRecord, NodeRecord};
 use wire::{NodeId, WallTime};
 
-/// Print a trace of when and where a job's chunks ran, for https://ui.perfetto.dev or
+/// Print a trace of when and where a job's chunks ran, for ui.perfetto.dev or
 /// chrome://tracing
 #[derive(Args)]
 pub struct TimelineCommand {

@@ -95,7 +95,7 @@ fn fund(
         "datadir": terms.datadir.unwrap_or_default(),
         "fundaccount": owner,
         "fund": amount,
-        "tokencontract": MarketRules::default().token.0.to_string(),
+        "tokencontract": MarketRules::default().token.contract.to_string(),
         "pay": terms.pay.ok_or_else(missing)?,
         "pay_by_hand": terms.pay_by_hand,
     });

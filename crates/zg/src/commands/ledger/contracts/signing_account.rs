@@ -134,7 +134,8 @@ fn add_decimals(connection: &mut Connection, kind: Kind, arguments: &mut Map<Str
     let contract = ["contract", "tokencontract"]
         .iter()
         .find_map(|name| arguments.get(*name));
-    let contract = contract.map_or_else(|| MarketRules::default().token.0.to_string(), plain);
+    let contract =
+        contract.map_or_else(|| MarketRules::default().token.contract.to_string(), plain);
     let amounts = kind
         .action()
         .arguments
