@@ -36,17 +36,18 @@ fn only_unused_files_are_deleted() {
 #[test]
 fn the_saved_outputs_of_a_slow_job_are_deleted_when_their_leases_end() {
     let mut cluster = Scenario::with_workers(1);
+    // A worker saves the output of a program after 30 s, and the result supersedes that file.
     let behaviour = Behaviour {
         output_per_mille: 1000,
-        ..Behaviour::lasting(Duration::from_secs(1))
+        ..Behaviour::lasting(Duration::from_secs(32))
     };
-    let mut plan = JobPlan::new(148, behaviour);
+    let mut plan = JobPlan::new(6, behaviour);
     plan.spec.array.running_max = Some(1);
     let job = cluster.submit(plan);
 
     cluster.settle();
 
-    let (ended_at, _) = cluster.runs(job, 147)[0].ended.expect("it has ended");
+    let (ended_at, _) = cluster.runs(job, 5)[0].ended.expect("it has ended");
     let cleanup = cluster.world.now.since(ended_at);
     assert!(
         LEASE - SLACK < cleanup && cleanup < 2 * LEASE + SLACK,
