@@ -18,6 +18,9 @@ fn with_short_guest_timeout() -> Dev {
     dev.configure(&["master1"], |settings| {
         format!("{settings}[timings]\nguest_silence_ms = 5000\n")
     });
+
+    // The restarted master refuses no job until a worker has reached it.
+    dev.zg(&["run", "--", "true"]).expect_success();
     dev
 }
 

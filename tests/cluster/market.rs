@@ -161,8 +161,9 @@ fn anybody_can_verify_the_history_and_see_who_earned_what() {
     let _workers = open_market(&dev);
 
     buy_and_run(&dev, &["bob", "carol"], "1-3", "sleep 1");
+    // It takes ten commands to open the market and to buy once.
     let verified = dev.json(&["ledger", "audit"])["audit"].clone();
-    assert!(verified["commands"].as_u64() > Some(10), "{verified}");
+    assert!(verified["commands"].as_u64() >= Some(10), "{verified}");
     let early = dev.json(&["ledger", "audit", "--at", "5"])["audit"].clone();
     assert_eq!(early["number"], 5);
 
