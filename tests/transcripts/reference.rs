@@ -53,8 +53,12 @@ fn write_command(help: &Help, shared: &[String], to: &mut String) {
 #[test]
 fn commands_and_job_options() {
     let of_run = help_sections(&stdout("run --help"));
-    let is_shared =
-        |section: &String| of_run.contains(section) && !section.starts_with("Global options:");
+    // All commands have the other two sections.
+    let is_shared = |section: &String| {
+        of_run.contains(section)
+            && !section.starts_with("Global options:")
+            && !section.starts_with("Options:")
+    };
     let shared: Vec<String> = help_sections(&stdout("submit --help"))
         .into_iter()
         .filter(is_shared)
@@ -70,7 +74,8 @@ fn commands_and_job_options() {
     hold_equal("commands", "Commands", &commands);
 
     let mut options = String::from(
-        "`zg submit` and `zg run` take these options, and so do the `#ZG` lines of a script.\n\n",
+        "`zg submit` and `zg run` take these options. The `#ZG` lines of a script take those that \
+         have a [field](#fields).\n\n",
     );
     for section in shared {
         let (heading, rest) = section.split_once(":\n").expect("it has a heading");
