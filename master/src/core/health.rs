@@ -106,7 +106,7 @@ impl Core {
         let limits = &self.config.limits;
         let [keys, accounts] = state.directory.fill();
         let tables = [
-            ("keys and tokens", keys, "zg key revoke, zg token revoke"),
+            ("keys and tokens", keys, "zg key remove, zg token remove"),
             (
                 "accounts, with the removed ones,",
                 accounts,
@@ -115,7 +115,7 @@ impl Core {
             (
                 "nodes",
                 (state.nodes.len() as u64, limits.nodes_max as u64),
-                "zg node forget",
+                "zg node remove",
             ),
             (
                 "bytes for records of chunks",

@@ -158,7 +158,7 @@ impl State {
         let remedy = if kind == LimitKind::Jobs {
             "wait for jobs to end, cancel some"
         } else {
-            "delete jobs or files (zg job forget, zg file rm)"
+            "delete jobs or files (zg job remove, zg file remove)"
         };
         let needs = if more > 0 {
             format!(" and needs {} more", kind.text(more))

@@ -175,7 +175,7 @@ impl State {
         let image = image.filter(|(hash, _)| self.files.get(FileId::of(*hash)).is_some());
         let name = &container.image;
         let (hash, length) = image
-            .ok_or_else(|| format!("the cluster has no image '{name}': zg task register {name}"))?;
+            .ok_or_else(|| format!("the cluster has no image '{name}': zg task add {name}"))?;
 
         let node = NodeId(container.node);
         let owner = self

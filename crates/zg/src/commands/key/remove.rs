@@ -125,7 +125,7 @@ fn text(output: &Output, what: &str, others: &[JoinedKey<'_>]) -> String {
     {
         text += match what {
             "key" => "To revoke them too, repeat the command with --joined\n",
-            _ => "To revoke one: zg key revoke --joined KEY\n",
+            _ => "To revoke one: zg key remove --joined KEY\n",
         };
     }
     if others.iter().any(JoinedKey::is_of_master) {
