@@ -248,9 +248,11 @@ impl Worker {
 
         if has_left {
             // Any message would make a load balancer take this worker for a new one.
-            actions.extract_if(first_action.., |action| {
-matches!(action, Action::Send { to, .. } if self.load_balancers.contains(*to))
-}).count();
+            let mut added = actions.split_off(first_action);
+            added.retain(|action| {
+                !matches!(action, Action::Send { to, .. } if self.load_balancers.contains(*to))
+            });
+            actions.append(&mut added);
         }
     }
 
