@@ -158,7 +158,7 @@ fn docker(arguments: &[&str]) -> Result {
 }
 
 fn servers(arguments: &[&str]) -> Result {
-    setup::install(&["curl", "nginx", "prometheus"])?;
+    setup::install(&["curl", "iproute2", "nginx", "prometheus"])?;
     setup::python_packages("schemathesis", &["tests/cluster/requirements.txt"])?;
     execute(nextest(SERVERS)?.args(arguments))
 }

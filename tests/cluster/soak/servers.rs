@@ -130,7 +130,7 @@ fn alerts_fire_when_they_should() {
         let done = Command::new("promtool")
             .args(arguments)
             .output()
-            .expect("promtool is installed: cargo xtask setup");
+            .expect("promtool is installed: cargo xtask soak servers");
         assert!(
             done.status.success(),
             "{}{}",
@@ -177,7 +177,7 @@ fn the_api_matches_its_openapi_document() {
     let program = programs.join("schemathesis/bin/schemathesis");
     assert!(
         program.exists(),
-        "{} is missing: cargo xtask setup",
+        "{} is missing: cargo xtask soak servers",
         program.display()
     );
     let mut command = Command::new(program);
