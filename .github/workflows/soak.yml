@@ -22,4 +22,6 @@ jobs:
         with:
           # The part `upgrade` builds the last release.
           fetch-depth: 0
+      # The parts `tools` and `packages` install programs from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
       - run: .github/in-debian cargo xtask soak ${{ matrix.part }}

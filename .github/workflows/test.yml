@@ -15,4 +15,6 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
+      # It installs a prebuilt cargo-deny.
+      - uses: mamba-org/setup-micromamba@v2
       - run: .github/in-debian bash .ci/run
