@@ -26,7 +26,7 @@ pub(crate) fn test() -> Result {
     let mut steps = Steps::default();
     if check_steps(&mut steps) && steps.run("setup for clusters", setup::for_clusters) {
         steps.run("tests of clusters", cluster_tests);
-        steps.run("pytest", || execute(&mut pytest(&setup::pytest()?)?));
+        steps.run("pytest", python_tests);
     }
     steps.finish()
 }
@@ -58,9 +58,19 @@ fn check_steps(steps: &mut Steps) -> bool {
 
 /// These tests wait for much of their time, so one more runs than there are CPUs.
 fn cluster_tests() -> Result {
-    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let mut tests = nextest(&format!("{CLUSTERS} - {SOAK}"))?;
-    execute(tests.arg(format!("--test-threads={}", cpus + 1)))
+    execute(tests.arg(format!("--test-threads={}", cpu_count() + 1)))
+}
+
+/// Each CPU runs one file at a time, because the tests of a file share a cluster.
+fn python_tests() -> Result {
+    let mut tests = pytest(&setup::pytest()?)?;
+    tests.arg("--dist=loadfile");
+    execute(tests.arg(format!("--numprocesses={}", cpu_count())))
+}
+
+fn cpu_count() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 fn ruff() -> Result {
