@@ -243,7 +243,6 @@ fn of_rejection(code: &str) -> (u8, &'static str) {
         "agreement_unknown" => (3, "See: zg ledger market agreements"),
         "reservation_unknown" => (3, "See: zg ledger reservation list"),
         "workload_unknown" => (3, "See: zg ledger reservation workloads"),
-        "farm_unknown" => (3, "See: zg ledger reservation farms"),
         "registry_unknown" | "package_unknown" | "volume_unknown" => (3, ""),
         "sender_unknown" => (1, "Register it: zg ledger account add NAME"),
         "signature_invalid" => (
