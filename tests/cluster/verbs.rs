@@ -37,10 +37,50 @@ fn job_ls_lists_jobs_or_the_files_of_one() {
     assert_eq!(zg(&dev, "job ls"), zg(&dev, "job list"));
     assert_eq!(zg(&dev, "ls -q"), "2\n");
     assert_eq!(zg(&dev, "job ls --all -q"), "1\n2\n");
-    assert_eq!(zg(&dev, "job ls 1 -q"), "out.txt\n");
+    assert_eq!(zg(&dev, "job ls 1 -q"), "1.0/out.txt\n");
 
     zg(&dev, "job rm 1");
     assert_eq!(zg(&dev, "list --all -q"), "2\n");
+    dev.stop();
+}
+
+#[test]
+fn a_quiet_list_of_results_names_their_job() {
+    let dev = Dev::start(1);
+    dev.zg(&["run", "--shell", "echo other > out"])
+        .expect_success();
+    dev.zg(&["run", "--array", "1,10", "--shell", "echo $ZG_CHUNK > out"])
+        .expect_success();
+
+    assert_eq!(zg(&dev, "job ls 2 -q"), "2.1/out\n2.10/out\n");
+    assert_eq!(zg(&dev, "job cat 2.1/out"), "1\n");
+    assert_eq!(zg(&dev, "job cat 2.10/out"), "10\n");
+    dev.stop();
+}
+
+#[test]
+fn commands_take_all_jobs_of_a_quiet_list() {
+    let dev = Dev::start(1);
+    for _ in 1..=3 {
+        zg(&dev, "submit --hold -- true");
+    }
+    let ids = zg(&dev, "list -q");
+
+    assert_eq!(zg(&dev, "job hold 1 3"), "job 1 held\njob 3 held\n");
+    dev.zg(&["cancel", "1", "last"])
+        .expect_error(2, &["'1 last'"]);
+    dev.zg(&["cancel", "1", "2.0"])
+        .expect_error(2, &["zg cancel 2.3,5"]);
+    assert_eq!(zg(&dev, "list -q"), ids);
+
+    for verb in ["job info", "explain", "job set --priority 1", "cancel"] {
+        zg(&dev, &format!("{verb} {ids}"));
+    }
+    assert_eq!(zg(&dev, "list -q"), "");
+
+    zg(&dev, &format!("wait --ignore-failures {ids}"));
+    zg(&dev, &format!("job rm {ids}"));
+    assert_eq!(zg(&dev, "list --all -q"), "");
     dev.stop();
 }
 
@@ -114,6 +154,7 @@ fn a_quiet_list_has_no_header_and_json_stays_whole() {
         assert_eq!(ids.lines().collect::<Vec<_>>(), first_column, "{noun}");
     }
 
+    assert_eq!(zg(&dev, "ledger market agreements -q"), "");
     assert_eq!(zg(&dev, "key ls -q --json"), zg(&dev, "key ls --json"));
     dev.stop();
 }

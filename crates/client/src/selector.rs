@@ -98,6 +98,30 @@ impl FromStr for JobSelector {
     }
 }
 
+impl JobSelector {
+    /// Combines the words of a command line. Several words must be numbers or ranges, such as
+    /// those that `zg list -q` prints, and must not overlap.
+    pub fn union(words: &[Self]) -> Result<Self, ParseError> {
+        if let [word] = words {
+            return Ok(word.clone());
+        }
+
+        let texts: Vec<String> = words.iter().map(Self::to_string).collect();
+        // A word that begins with 0 is the prefix of a UUID.
+        let has_prefix = texts.iter().any(|text| text.starts_with('0'));
+        match ArraySpec::parse(&texts.join(",")) {
+            Ok(numbers) if !has_prefix && numbers.running_max.is_none() => {
+                Ok(Self::Numbers(numbers))
+            }
+            _ => Err(ParseError {
+                value: texts.join(" "),
+                what: "a list of different job numbers",
+                examples: "'1 3 5-8'; other jobs need one command each",
+            }),
+        }
+    }
+}
+
 impl FromStr for ChunkSelector {
     type Err = ParseError;
 
@@ -208,6 +232,20 @@ mod tests {
         for text in ["1,3,5-8", "2-10:2", "5-8"] {
             assert_eq!(text.parse(), Ok(numbers(text)), "{text}");
             assert_eq!(text.parse::<JobSelector>().unwrap().to_string(), text);
+        }
+    }
+
+    #[test]
+    fn several_words_must_be_numbers() {
+        let union = |line: &str| {
+            let words: Vec<_> = line.split(' ').map(|word| word.parse().unwrap()).collect();
+            JobSelector::union(&words)
+        };
+
+        assert_eq!(union("train"), Ok(JobSelector::One("train".into())));
+        assert_eq!(union("9 1,3 5-8"), Ok(numbers("9,1,3,5-8")));
+        for line in ["1 train", "1 all", "1 last", "1 0192", "1 0192-3000", "1 1"] {
+            assert_eq!(union(line).unwrap_err().value, line);
         }
     }
 

@@ -1,7 +1,9 @@
-//! Jobs and chunks as rows of tables, and as JSON.
+//! Jobs and chunks as arguments, as rows of tables, and as JSON.
 
+use clap::Args;
 use client::escape::printable;
 use client::quantity::{age_text, size_text};
+use client::report::Failure;
 use client::request::Text;
 use client::{JobSelector, shape};
 use serde_json::{Map, Value, json};
@@ -10,6 +12,25 @@ use wire::WallTime;
 use wire::job::TableRow;
 use wire::record::{JobRecord, RunLoad};
 use wire::resources::thousandths_text;
+
+// The argument of the commands that take several jobs.
+#[derive(Args)]
+pub struct Jobs {
+    /// Jobs, e.g. 5, 1 3 5-8, last, all, a name, or a UUID prefix
+    #[arg(required = true)]
+    job: Vec<JobSelector>,
+}
+
+impl Jobs {
+    pub fn selector(&self) -> Result<JobSelector, Failure> {
+        union(&self.job)
+    }
+}
+
+/// Combines the words that select jobs.
+pub fn union(words: &[JobSelector]) -> Result<JobSelector, Failure> {
+    JobSelector::union(words).map_err(|error| Failure::usage(error.to_string()))
+}
 
 /// The columns of `list_row`.
 pub const LIST_HEADERS: &[&str] = &[

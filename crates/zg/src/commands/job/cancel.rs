@@ -10,28 +10,29 @@ use wire::record::JobRecord;
 use wire::{ChunkRange, ChunkSet, ErrorCode, JobId};
 
 use super::change::resolve;
-use crate::ui::jobs::one_or_all;
+use crate::ui::jobs::{one_or_all, union};
 
 /// Cancel jobs
 #[derive(Args)]
 pub struct CancelCommand {
-    /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix; or chunks, e.g. 36.5-9
-    job: Selector,
+    /// Jobs, e.g. 5, 1 3 5-8, last, all, a name, or a UUID prefix; or chunks, e.g. 36.5-9
+    #[arg(required = true)]
+    job: Vec<Selector>,
 }
 
 impl CancelCommand {
-    pub fn execute(mut self, context: &Context) -> CommandResult {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let mut selector = combine(self.job)?;
         let connection = &mut context.connect()?;
         let output = &context.output;
         if let Selector::Jobs(JobSelector::One(word))
-        | Selector::Chunks(ChunkSelector { job: word, .. }) = &mut self.job
+        | Selector::Chunks(ChunkSelector { job: word, .. }) = &mut selector
         {
             resolve(connection, word)?;
         }
-        let selector = &self.job;
 
         let mut ranges: Vec<(JobRecord, ChunkRange)> = Vec::new();
-        let named = match selector {
+        let named = match &selector {
             Selector::Jobs(jobs) => {
                 let all = |job: JobRecord| (job, ChunkRange::new(0, u32::MAX));
                 // Cancel the newest job first. Otherwise, canceling a job could start a later job
@@ -86,6 +87,26 @@ impl CancelCommand {
         });
         Ok(0)
     }
+}
+
+/// Combines the words of the command line: several jobs, or the chunks of one.
+fn combine(mut words: Vec<Selector>) -> Result<Selector, Failure> {
+    if words.len() == 1 {
+        return Ok(words.remove(0));
+    }
+
+    let mut jobs = Vec::new();
+    for word in words {
+        match word {
+            Selector::Jobs(selector) => jobs.push(selector),
+            Selector::Chunks(ChunkSelector { job, .. }) => {
+                let message = format!("the chunks of job {job} must be the only argument");
+                let hint = format!("List them with commas: zg cancel {job}.3,5");
+                return Err(Failure::usage(message).hint(hint));
+            }
+        }
+    }
+    union(&jobs).map(Selector::Jobs)
 }
 
 fn canceled_json(job: &JobRecord, count: u64) -> Value {

@@ -1,24 +1,24 @@
 //! `zg job hold`.
 
 use clap::Args;
-use client::JobSelector;
 use terminal::context::{CommandResult, Context};
 use wire::change::JobStep;
 
 use super::change::{change, to_change};
+use crate::ui::jobs::Jobs;
 
 /// Hold jobs: start no new chunks, but let running ones continue
 #[derive(Args)]
 pub struct HoldCommand {
-    /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
-    job: JobSelector,
+    #[command(flatten)]
+    jobs: Jobs,
 }
 
 impl HoldCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
-        let selector = &to_change(connection, self.job)?;
+        let selector = &to_change(connection, self.jobs.selector()?)?;
 
         change(connection, output, selector, &[JobStep::Hold], "held")
     }

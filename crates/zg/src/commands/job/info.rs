@@ -3,26 +3,26 @@
 use clap::Args;
 use client::escape::printable;
 use client::quantity::{cpus_text, size_text};
-use client::{JobSelector, array_text, reason, shape};
+use client::{array_text, reason, shape};
 use serde_json::Value;
 use terminal::context::{CommandResult, Context};
 use terminal::output::{Output, fields, local_time};
 use wire::record::JobRecord;
 
-use crate::ui::jobs::{LIST_HEADERS, list_row, one_or_all};
+use crate::ui::jobs::{Jobs, LIST_HEADERS, list_row, one_or_all};
 
 /// Show the details of jobs
 #[derive(Args)]
 pub struct InfoCommand {
-    /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
-    job: JobSelector,
+    #[command(flatten)]
+    jobs: Jobs,
 }
 
 impl InfoCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
-        let selector = &self.job;
+        let selector = &self.jobs.selector()?;
 
         let jobs = connection.select_jobs(selector, true)?;
         let mut values = Vec::new();

@@ -8,6 +8,7 @@ use client::selected::{parts_of, result_pages};
 use client::{Connection, ReadError, ResultEntry, ResultSelector, shape};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
+use wire::record::JobRecord;
 use wire::{EntryKind, WallTime};
 
 use super::list::ListCommand;
@@ -63,7 +64,7 @@ pub fn list_results(
                 if output.is_json() {
                     values.push(shape::result(&result));
                 } else if output.is_quiet() {
-                    writeln!(stdout, "{}", printable(&result.path)).map_err(ReadError::Output)?;
+                    writeln!(stdout, "{}", id(&job, &result)).map_err(ReadError::Output)?;
                 } else {
                     writeln!(stdout, "{}", line(&result)).map_err(ReadError::Output)?;
                 }
@@ -85,6 +86,13 @@ pub fn list_results(
         output.value("results", serde_json::json!(values), String::new);
     }
     exit.map_or_else(|| report_empty_graph(output, &found), Ok)
+}
+
+/// The word by which other commands select a result: `JOB.CHUNK/PATH`. They would take the
+/// directory of a chunk for a job.
+fn id(job: &JobRecord, result: &ResultEntry) -> String {
+    let chunk = job.array.number(result.chunk);
+    format!("{}.{chunk}/{}", job.number, printable(&result.entry.name))
 }
 
 /// Size, time and name of a result, as in `ls -l`.

@@ -8,22 +8,22 @@ use terminal::context::{CommandResult, Context};
 use wire::ErrorCode;
 
 use super::change::to_change;
-use crate::ui::jobs::one_or_all;
+use crate::ui::jobs::{Jobs, one_or_all};
 
 /// Delete the records of ended jobs
 ///
 /// Output files that no other job uses are deleted within a minute.
 #[derive(Args)]
 pub struct RemoveCommand {
-    /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
-    job: JobSelector,
+    #[command(flatten)]
+    jobs: Jobs,
 }
 
 impl RemoveCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
-        let selector = &to_change(connection, self.job)?;
+        let selector = &to_change(connection, self.jobs.selector()?)?;
 
         let mut jobs = connection.select_parts(selector, true)?;
         // `all` means all ended jobs. A job that was named and has not ended is an error.

@@ -1,7 +1,6 @@
 //! `zg job set`.
 
 use clap::Args;
-use client::JobSelector;
 use client::quantity::parse_duration_ms;
 use client::report::Failure;
 use client::request::{Begin, MemoryLimit};
@@ -9,12 +8,13 @@ use terminal::context::{CommandResult, Context};
 use wire::change::JobStep;
 
 use super::change::{change, to_change};
+use crate::ui::jobs::Jobs;
 
 /// Change jobs that have not ended
 #[derive(Args)]
 pub struct SetCommand {
-    /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
-    job: JobSelector,
+    #[command(flatten)]
+    jobs: Jobs,
     /// Priority among your own jobs; higher numbers run first
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     priority: Option<i32>,
@@ -38,7 +38,7 @@ pub struct SetCommand {
 impl SetCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let Self {
-            job,
+            jobs,
             priority,
             urgent,
             running_max,
@@ -47,7 +47,7 @@ impl SetCommand {
             mem,
         } = self;
         let connection = &mut context.connect()?;
-        let job = to_change(connection, job)?;
+        let job = to_change(connection, jobs.selector()?)?;
 
         let now = connection.clock().wall();
         let mut changes = Vec::new();

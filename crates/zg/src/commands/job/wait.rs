@@ -2,19 +2,19 @@
 
 use clap::Args;
 use client::quantity::parse_duration_ms;
-use client::{JobSelector, shape};
+use client::shape;
 use serde_json::Value;
 use terminal::context::{CommandResult, Context};
 use wire::Duration;
 
-use crate::ui::jobs::one_or_all;
+use crate::ui::jobs::{Jobs, one_or_all};
 use crate::ui::wait;
 
 /// Wait for jobs and show their progress; fail if a chunk failed
 #[derive(Args)]
 pub struct WaitCommand {
-    /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
-    job: JobSelector,
+    #[command(flatten)]
+    jobs: Jobs,
     /// Stop waiting after this time, and exit with code 124
     #[arg(long, value_name = "TIME", value_parser = parse_duration_ms)]
     timeout: Option<u64>,
@@ -27,7 +27,7 @@ impl WaitCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
-        let selector = &self.job;
+        let selector = &self.jobs.selector()?;
 
         let deadline = self
             .timeout

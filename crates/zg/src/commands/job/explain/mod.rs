@@ -13,22 +13,22 @@ use terminal::context::{CommandResult, Context};
 use wire::Cause;
 use wire::record::JobRecord;
 
-use crate::ui::jobs::one_or_all;
+use crate::ui::jobs::{Jobs, one_or_all};
 use crate::ui::progress;
 use reuse::Reuse;
 
 /// Explain why a job is waiting, and summarize its failures
 #[derive(Args)]
 pub struct ExplainCommand {
-    /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
-    job: JobSelector,
+    #[command(flatten)]
+    jobs: Jobs,
 }
 
 impl ExplainCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
-        let selector = &self.job;
+        let selector = &self.jobs.selector()?;
 
         let mut values = Vec::new();
         let mut texts = Vec::new();

@@ -280,11 +280,11 @@ fn list(
     let what = path.rsplit('/').next().unwrap_or(path);
     let columns: Vec<&str> = columns.split_whitespace().collect();
     context.output.value(what, rows.clone().into(), || {
-        // The rows of other tables, such as balances, have no ids.
-        if verb == "list" {
-            ids::or_json_table(&context.output, &columns, &rows)
-        } else {
+        // These rows are amounts, which have no ids.
+        if matches!(verb, "balances" | "history" | "earnings" | "jobs") {
             json_text::table(&context.output, &columns, &rows)
+        } else {
+            ids::or_json_table(&context.output, &columns, &rows)
         }
     });
     Ok(0)
