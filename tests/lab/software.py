@@ -54,7 +54,8 @@ def copy_venv(venv):
     assert sys.prefix != sys.base_prefix, "run the tests in a venv: see tests/README.md"
     copy_tree(Path(sys.prefix), venv)
 
-    for script in list((venv / "bin").iterdir()):
+    scripts = [path for path in (venv / "bin").iterdir() if path.is_file()]
+    for script in scripts:
         content = script.read_bytes()
         if content.startswith(b"#!"):
             script.unlink()
