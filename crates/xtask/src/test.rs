@@ -9,8 +9,8 @@ use std::process::Command;
 use crate::steps::Steps;
 use crate::{Result, cargo, command, execute, is_root, run, setup, target, tidy};
 
-/// The filterset of the tests that only `cargo xtask soak` runs.
-pub(crate) const SOAK: &str = "test(/(^|::)soak::/)";
+/// The filterset of the tests that only `cargo xtask soak` runs. Our own `soak.rs` has none.
+pub(crate) const SOAK: &str = "(test(/(^|::)soak::/) - package(xtask))";
 /// The filterset of the tests that start a cluster.
 const CLUSTERS: &str = "binary_id(zg::cluster)";
 
