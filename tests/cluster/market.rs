@@ -160,10 +160,11 @@ fn anybody_can_verify_the_history_and_see_who_earned_what() {
     let dev = Dev::with_gateway(1);
     let _workers = open_market(&dev);
 
-    buy_and_run(&dev, &["bob", "carol"], "1-3", "sleep 1");
-    // It takes ten commands to open the market and to buy once.
+    for _ in 0..2 {
+        buy_and_run(&dev, &["bob", "carol"], "1-3", "sleep 1");
+    }
     let verified = dev.json(&["ledger", "audit"])["audit"].clone();
-    assert!(verified["commands"].as_u64() >= Some(10), "{verified}");
+    assert!(verified["commands"].as_u64() > Some(10), "{verified}");
     let early = dev.json(&["ledger", "audit", "--at", "5"])["audit"].clone();
     assert_eq!(early["number"], 5);
 
