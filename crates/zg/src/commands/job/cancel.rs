@@ -101,7 +101,7 @@ fn combine(mut words: Vec<Selector>) -> Result<Selector, Failure> {
             Selector::Jobs(selector) => jobs.push(selector),
             Selector::Chunks(ChunkSelector { job, .. }) => {
                 let message = format!("the chunks of job {job} must be the only argument");
-                let hint = format!("List them with commas: zg cancel {job}.3,5");
+                let hint = format!("List them with commas, for example: zg cancel {job}.3,5");
                 return Err(Failure::usage(message).hint(hint));
             }
         }
