@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::{CommandOutput, Dev, run, until};
+use crate::support::{CommandOutput, Dev, ZG, copy_program, run, until};
 
 const SCRIPT: &str = "#!/bin/sh
 #SBATCH --time=10:00   # ten minutes
@@ -20,7 +20,12 @@ exit $1
 fn with_slurm_commands() -> Dev {
     let dev = Dev::start(1);
     dev.write("job.sh", SCRIPT);
-    dev.zg(&["slurm", "bin"]).expect_success();
+
+    // Scripts call `srun`, a link to `zg`, and they do not see a checkout below `/tmp`.
+    let program = dev.folder().join("zg");
+    copy_program(ZG, &program);
+    let links = dev.folder().join("bin");
+    run(Command::new(program).arg("slurm").arg(links)).expect_success();
     dev
 }
 
