@@ -7,26 +7,13 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::support::{Dev, SmallDisk, short_folder};
-
-/// Starts a cluster of two workers whose nodes all share this disk.
-fn start_on(disk: &SmallDisk) -> Dev {
-    let folder = short_folder();
-    fs::create_dir(disk.path("c")).expect("made");
-    symlink(disk.path("c"), folder.path().join("cluster")).expect("linked");
-    let dev = Dev::start_in(folder, 2, &["--no-gateway"]);
-
-    // The tests need a known amount of free space, and the size of the program that a master keeps
-    // depends on its build.
-    fs::remove_dir_all(dev.cluster.join("master1/programs")).ok();
-    dev
-}
+use crate::support::{Dev, SmallDisk};
 
 #[test]
 #[ignore = "needs root"]
 fn a_chunk_that_fills_the_disk_fails_alone_and_says_why() {
     let disk = SmallDisk::mount(256);
-    let dev = start_on(&disk);
+    let dev = Dev::start_on(&disk);
 
     let starts = dev.write("starts", "");
     let script = format!("echo start >>{}; sleep 3; echo neighbour", starts.display());
@@ -95,7 +82,7 @@ fn a_chunk_that_fills_the_disk_fails_alone_and_says_why() {
 #[ignore = "needs root"]
 fn outputs_too_large_for_storage_fail_only_their_own_chunk() {
     let disk = SmallDisk::mount(256);
-    let dev = start_on(&disk);
+    let dev = Dev::start_on(&disk);
 
     // The disk has room for one copy of the output, but not for two plus the reserve.
     let large = dev.submit(&[

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
-use crate::support::Dev;
+use crate::support::{Dev, SmallDisk};
 
 const MIB: usize = 1 << 20;
 
@@ -173,5 +173,31 @@ fn a_large_input_is_read_from_the_storage_node_of_this_machine() {
         }
         assert_eq!(dev.put("large"), id);
         assert_eq!(hash().expect_success().text(), hashed);
+    }
+}
+
+/// While an overlay copies up a directory, it blocks the renames of its disk and waits for the
+/// mount. The cluster has its own disk, so that a deadlock stops no other test.
+#[test]
+#[ignore = "needs root"]
+fn directories_of_the_inputs_can_be_changed_while_files_arrive() {
+    let disk = SmallDisk::mount(512);
+    let dev = Dev::start_on(&disk);
+    for number in 0..2000 {
+        fs::create_dir_all(dev.folder().join(format!("data/empty/{number}"))).expect("created");
+    }
+
+    // Enough readers of the same file to occupy every thread of the mount.
+    let script = "for _ in 1 2 3 4 5 6 7 8; do cat data/*.txt | wc -l & done
+        chmod 700 data/empty/*; wait";
+    for round in 0..8 {
+        for number in 0..400 {
+            dev.write(&format!("data/{number}.txt"), format!("{round} {number}\n"));
+        }
+        let job = dev.submit(&["--input", "data", "--shell", script]);
+
+        dev.expect_finished(&job);
+        let counted = dev.zg(&["logs", &job]).expect_success().text();
+        assert_eq!(counted, "400\n".repeat(8));
     }
 }

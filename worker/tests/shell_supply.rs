@@ -189,7 +189,7 @@ fn a_site(storages: usize) -> Site {
 }
 
 fn a_cache(dir: &Path) -> Arc<Cache> {
-    let store = Store::open(&dir.join("cache"), NodeId([1; 16])).expect("a store");
+    let store = Store::open_cache(&dir.join("cache"), NodeId([1; 16])).expect("a store");
     Arc::new(Cache {
         store,
         idle: Mutex::default(),

@@ -103,6 +103,16 @@ pub struct Store {
 impl Store {
     /// Opens the store of `node` in `dir`, or creates it. Unfinished uploads are deleted.
     pub fn open(dir: &Path, node: NodeId) -> Result<Self, StoreError> {
+        Self::open_on(Disk::default(), dir, node)
+    }
+
+    /// Like `open`, for a worker's cache. It never renames a file from one directory to another, so
+    /// a mount that waits for it cannot deadlock with an overlay on the same disk.
+    pub fn open_cache(dir: &Path, node: NodeId) -> Result<Self, StoreError> {
+        Self::open_on(Disk::of_cache(), dir, node)
+    }
+
+    fn open_on(disk: Disk, dir: &Path, node: NodeId) -> Result<Self, StoreError> {
         let (layout, lock) = StoreLayout::open(dir, node)?;
         let unusable = |error: io::Error| StoreError::Unusable {
             path: dir.to_path_buf(),
@@ -112,7 +122,7 @@ impl Store {
         layout.sync_all().map_err(unusable)?;
         let files = Mutex::new(layout.scan().map_err(unusable)?);
 
-        let disk = Arc::<Disk>::default();
+        let disk = Arc::new(disk);
         Ok(Self {
             disk: disk.clone(),
             cache_shared: Arc::new(CacheShared {
@@ -412,7 +422,7 @@ impl Store {
     }
 
     fn rename_to_trash(&self, file: FileId) -> io::Result<()> {
-        match self.disk.rename(
+        match self.disk.move_file(
             &self.layout.of(file).1,
             &self.layout.trash().join(format!("{file}.dat")),
         ) {
@@ -545,7 +555,7 @@ impl Store {
 
         tracing::error!(%file, "{wrong}");
         self.forget(file);
-        if let Err(error) = self.disk.rename(&path, &self.layout.damaged(file))
+        if let Err(error) = self.disk.move_file(&path, &self.layout.damaged(file))
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::error!(%error, %file, "cannot set the damaged copy aside");

@@ -9,7 +9,7 @@ use serde_json::Value;
 use xtask::DevProcess;
 
 use super::command::{CommandOutput, ZG, run, zg};
-use super::disk::short_folder;
+use super::disk::{SmallDisk, short_folder};
 use super::network::isolate_network;
 use super::processes::{mounts_of, signal};
 use super::wait::{SOON, until};
@@ -39,6 +39,19 @@ impl Dev {
     /// account is in the directory NAME.
     pub fn start_with(workers: u32, arguments: &[&str]) -> Dev {
         Self::start_in(short_folder(), workers, arguments)
+    }
+
+    /// Starts a cluster of two workers whose nodes all share this disk.
+    pub fn start_on(disk: &SmallDisk) -> Dev {
+        let folder = short_folder();
+        fs::create_dir(disk.path("c")).expect("made");
+        symlink(disk.path("c"), folder.path().join("cluster")).expect("linked");
+        let dev = Self::start_in(folder, 2, &["--no-gateway"]);
+
+        // The tests need a known amount of free space, and the size of the program that a master
+        // keeps depends on its build.
+        fs::remove_dir_all(dev.cluster.join("master1/programs")).ok();
+        dev
     }
 
     /// Starts a cluster in `folder/cluster`, or restarts the one that is there.

@@ -229,7 +229,7 @@ fn open_cache(
             .free_bytes_min
             .saturating_add(config.free_bytes_min / 2),
     };
-    let store = Store::open(&directory.cache(), node)?;
+    let store = Store::open_cache(&directory.cache(), node)?;
     Ok(Arc::new(Cache::new(store, cache_limits)?))
 }
 

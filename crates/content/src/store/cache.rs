@@ -96,6 +96,7 @@ impl Store {
     }
 
     /// All complete and partial files with their size on disk, the least recently read first.
+    /// Also deletes what a crash has left in `partial/`, so call it before the cache is used.
     pub fn usage(&self) -> Result<Vec<(FileId, u64)>, StoreError> {
         let partial = self.layout.scan_partial()?;
         let whole: Vec<FileId> = lock(&self.files).keys().copied().collect();

@@ -553,11 +553,11 @@ impl Cached {
                 disk.make_directory(directory)?;
             }
             let outline = from.with_extension("out");
-            if disk.rename(&outline, &to.with_extension("out")).is_err() {
+            if disk.move_file(&outline, &to.with_extension("out")).is_err() {
                 // A missing outline is computed again when it is needed.
                 let _ = disk.remove(&outline);
             }
-            disk.rename(&from, &to)?;
+            disk.move_file(&from, &to)?;
         }
 
         state.location = Location::Sealed;

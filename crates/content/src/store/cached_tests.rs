@@ -1,12 +1,15 @@
 //! Tests of cached files: filled block by block, reopened, damaged, modified by other processes,
 //! and interrupted by crashes.
 
+use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::Write;
+use std::mem::MaybeUninit;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use wire::limit::MIB;
 use wire::{FileId, Hash, NodeId};
 
@@ -72,7 +75,7 @@ impl Remote {
 }
 
 fn open(dir: &Path) -> Store {
-    Store::open(dir, NODE).expect("opened")
+    Store::open_cache(dir, NODE).expect("opened")
 }
 
 fn part(dir: &Path, remote: &Remote) -> PathBuf {
@@ -478,7 +481,13 @@ fn survives(remote: &Remote, fault: Fault) -> bool {
     };
 
     let store = open(dir.path());
+    store.usage().expect("readable");
     let cached = remote.complete(&store).expect("no fault any more");
+    let ([_, directory], _) = store.layout.of(remote.file);
+    let entries = fs::read_dir(directory).expect("found").flatten();
+    for path in entries.map(|entry| entry.path()) {
+        assert_eq!(path.file_stem(), Some(remote.file.to_string().as_ref()));
+    }
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
     assert_eq!(store.list(), [(remote.file, remote.content.len() as u64)]);
     assert_eq!(
@@ -494,9 +503,9 @@ fn survives(remote: &Remote, fault: Fault) -> bool {
 fn a_file_can_be_completed_after_a_crash_or_a_full_disk_at_any_step() {
     let remote = Remote::new(2 * MIB + 1);
     let crash = |step: &usize| survives(&remote, Fault::Crash { step: *step });
-    // Directory, outline (create, write, rename), open, size, 3 writes with a reservation between,
-    // hash, seal, 2 directories, 2 renames; nothing is synced.
-    assert_eq!((0..).take_while(crash).count(), 16);
+    // Directory, outline (create, write, move), open, size, 3 writes with a reservation between,
+    // hash, seal, 2 directories, 2 moves. A move has 3 steps, and nothing is synced.
+    assert_eq!((0..).take_while(crash).count(), 22);
     let refuse = |step: &usize| {
         survives(
             &remote,
@@ -506,7 +515,75 @@ fn a_file_can_be_completed_after_a_crash_or_a_full_disk_at_any_step() {
             },
         )
     };
-    assert_eq!((0..).take_while(refuse).count(), 16);
+    assert_eq!((0..).take_while(refuse).count(), 22);
+}
+
+/// Calls `act`, and returns the number of renames from one of these directories to any other.
+fn renames_out_of(directories: &[PathBuf], act: impl FnOnce()) -> usize {
+    let watcher = inotify::init(CreateFlags::NONBLOCK).expect("inotify");
+    for directory in directories {
+        fs::create_dir_all(directory).expect("created");
+        inotify::add_watch(&watcher, directory, WatchFlags::MOVE).expect("watched");
+    }
+    act();
+
+    // The two events of a rename have the same cookie.
+    let mut unmatched = BTreeSet::new();
+    let mut buffer = [MaybeUninit::uninit(); 4096];
+    let mut events = inotify::Reader::new(&watcher, &mut buffer);
+    while let Ok(event) = events.next() {
+        if event.events().contains(ReadFlags::MOVED_FROM) {
+            unmatched.insert((event.wd(), event.cookie()));
+        } else {
+            unmatched.remove(&(event.wd(), event.cookie()));
+        }
+    }
+    unmatched.len()
+}
+
+#[test]
+fn a_cache_never_renames_between_directories() {
+    let remote = Remote::new(2 * MIB + 1);
+    let upload = |store: &Store| {
+        store.begin(1, None).expect("disk space");
+        store.write(1, 0, &remote.content).expect("disk space");
+        let length = remote.content.len() as u64;
+        store.commit(1, Expected::Anything, length).expect("valid");
+    };
+    let count_renames = |open: fn(&Path, NodeId) -> Result<Store, StoreError>| {
+        let dir = tempfile::tempdir().expect("a directory");
+        let store = open(dir.path(), NODE).expect("opened");
+        let ([_, sealed], path) = store.layout.of(remote.file);
+        let directories = [store.layout.staging(), store.layout.partial(), sealed];
+
+        renames_out_of(&directories, || {
+            remote.complete(&store).expect("fetched");
+            flip(&path, 0);
+            store.check(remote.file).expect_err("it is set aside");
+            upload(&store);
+            store.trash(remote.file).expect("deleted");
+        })
+    };
+
+    assert_eq!(count_renames(Store::open), 7, "renames are detected");
+    assert_eq!(count_renames(Store::open_cache), 0);
+}
+
+#[test]
+fn a_cache_works_on_a_filesystem_without_hard_links() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = open(dir.path());
+    let (from, to) = (store.layout.part(1), store.layout.trash().join("moved"));
+    fs::write(&from, "text").expect("written");
+    *store.disk.faults.lock().expect("no panic") = Faults::plan(Fault::Refuse {
+        step: 0,
+        errno: libc::EPERM,
+    });
+
+    store.disk.move_file(&from, &to).expect("renamed");
+
+    assert_eq!(fs::read(to).expect("found"), b"text");
+    assert!(!from.exists());
 }
 
 #[test]

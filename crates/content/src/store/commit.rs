@@ -252,7 +252,7 @@ impl Store {
         }
 
         self.keep_outline(id, outline);
-        self.disk.rename(from, &path)?;
+        self.disk.move_file(from, &path)?;
         changed.insert(parent);
 
         let committed = CommittedFile {

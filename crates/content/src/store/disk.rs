@@ -9,7 +9,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{FallocateFlags, SeekFrom, XattrFlags, seek};
@@ -22,6 +22,8 @@ pub const SEALED_AT: Duration = Duration::from_secs(315_619_200);
 /// User attribute with the full hash of a sealed file. If the filesystem has no user attributes the
 /// hash is computed again.
 const HASH_ATTRIBUTE: &std::ffi::CStr = c"user.zg.blake3";
+/// Extension of a file that has reached its new directory, but not yet its final name.
+pub(super) const MOVING_EXTENSION: &str = "moving";
 
 /// A system call that can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +36,7 @@ pub(super) enum Step {
     Seal,
     SyncData,
     MakeDirectory,
+    Link,
     Rename,
     SyncDirectory,
     SyncFilesystem,
@@ -46,11 +49,22 @@ pub(super) struct Disk {
     /// Set by the first failed fsync and never cleared: the kernel may have marked the lost pages
     /// as clean, and a second fsync would succeed although data is lost.
     bad: AtomicBool,
+    /// True in a cache: see `move_by_link`.
+    moves_by_link: bool,
+    /// Number of moves by link so far. It makes their temporary names unique.
+    moves: AtomicU64,
     #[cfg(test)]
     pub(super) faults: std::sync::Mutex<faults::Faults>,
 }
 
 impl Disk {
+    pub(super) fn of_cache() -> Self {
+        Self {
+            moves_by_link: true,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn is_bad(&self) -> bool {
         self.bad.load(Ordering::Relaxed)
     }
@@ -100,7 +114,7 @@ impl Disk {
     pub(super) fn replace(&self, temporary: &Path, to: &Path, bytes: &[u8]) -> io::Result<()> {
         let file = self.create(temporary)?;
         self.write(&file, bytes, 0)
-            .and_then(|()| self.rename(temporary, to))
+            .and_then(|()| self.move_file(temporary, to))
             .inspect_err(|_| {
                 let _ = self.remove(temporary);
             })
@@ -181,7 +195,46 @@ impl Disk {
         }
     }
 
-    pub(super) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+    /// Moves a file to another directory. It appears there atomically, and replaces any other.
+    pub(super) fn move_file(&self, from: &Path, to: &Path) -> io::Result<()> {
+        if self.moves_by_link {
+            self.move_by_link(from, to)
+        } else {
+            self.rename(from, to)
+        }
+    }
+
+    /// Moves a file without a rename between directories. A crash may lose it.
+    ///
+    /// Such a rename needs a lock of the whole filesystem (`s_vfs_rename_mutex` in Linux). While
+    /// overlayfs copies up a directory, it holds that lock and waits for the lower filesystem. If
+    /// that is a FUSE mount which is served from this cache, the two would wait for each other.
+    fn move_by_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let number = self.moves.fetch_add(1, Ordering::Relaxed);
+        let moving = to.with_extension(format!("{number}.{MOVING_EXTENSION}"));
+        if let Err(error) = self.link(from, &moving) {
+            return match Errno::from_io_error(&error) {
+                // The filesystem has no hard links, and so no overlay writes to it.
+                Some(Errno::PERM | Errno::OPNOTSUPP | Errno::NOSYS) => self.rename(from, to),
+                Some(_) | None => Err(error),
+            };
+        }
+
+        // The rename is last, because removing a link changes the fingerprint of a file.
+        let moved = self.remove(from).and_then(|()| self.rename(&moving, to));
+        if moved.is_err() {
+            let _ = self.link(&moving, from);
+            let _ = self.remove(&moving);
+        }
+        moved
+    }
+
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.step(Step::Link)?;
+        fs::hard_link(from, to)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.step(Step::Rename)?;
         fs::rename(from, to)
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use wire::{FileId, NodeId};
 
+use super::disk::MOVING_EXTENSION;
 use super::error::StoreError;
 
 /// Format version of the directory. Other versions are refused.
@@ -148,7 +149,8 @@ impl StoreLayout {
         Ok(rustix::fs::syncfs(File::open(&self.dir)?)?)
     }
 
-    /// Lists the stored files with their lengths, and deletes outlines without a file.
+    /// Lists the stored files with their lengths, and deletes outlines without a file and files
+    /// whose move was interrupted.
     pub(super) fn scan(&self) -> io::Result<BTreeMap<FileId, u64>> {
         let mut found = BTreeMap::new();
         let mut outlines = Vec::new();
@@ -162,6 +164,7 @@ impl StoreLayout {
                             found.insert(id, entry.metadata()?.len());
                         }
                         Some((id, "out")) if entry.path() == self.outline(id) => outlines.push(id),
+                        None if is_moving(&entry.path()) => fs::remove_file(entry.path())?,
                         Some(_) | None => {
                             tracing::warn!(path = %entry.path().display(), "not a file of the store")
                         }
@@ -175,7 +178,7 @@ impl StoreLayout {
         Ok(found)
     }
 
-    /// Lists the partial files, and deletes outlines without one.
+    /// Lists the partial files, and deletes outlines without one or whose move was interrupted.
     pub(super) fn scan_partial(&self) -> io::Result<Vec<FileId>> {
         let entries = match fs::read_dir(self.partial()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -189,6 +192,7 @@ impl StoreLayout {
                 Some((id, "part")) => found.push(id),
                 Some((id, "out")) if !self.part_of(id).exists() => fs::remove_file(path)?,
                 Some((_, "out")) => {}
+                None if is_moving(&path) => fs::remove_file(path)?,
                 Some(_) | None => tracing::warn!(path = %path.display(), "not a file of the store"),
             }
         }
@@ -200,6 +204,10 @@ impl StoreLayout {
 fn split_name(name: &std::ffi::OsStr) -> Option<(FileId, &str)> {
     let (id, kind) = name.to_str()?.rsplit_once('.')?;
     Some((id.parse().ok()?, kind))
+}
+
+fn is_moving(path: &Path) -> bool {
+    path.extension().is_some_and(|it| it == MOVING_EXTENSION)
 }
 
 fn directories(parent: &Path) -> io::Result<Vec<PathBuf>> {

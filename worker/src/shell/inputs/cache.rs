@@ -463,7 +463,7 @@ mod tests {
     use wire::NodeId;
 
     fn open(dir: &Path, size_max: u64) -> Cache {
-        let store = Store::open(&dir.join("cache"), NodeId([1; 16])).expect("a store");
+        let store = Store::open_cache(&dir.join("cache"), NodeId([1; 16])).expect("a store");
         Cache::new(
             store,
             CacheLimits {
