@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
-use crate::support::{Dev, SmallDisk};
+use crate::support::{Dev, SmallDisk, signal};
 
 const MIB: usize = 1 << 20;
 
@@ -200,4 +200,34 @@ fn directories_of_the_inputs_can_be_changed_while_files_arrive() {
         let counted = dev.zg(&["logs", &job]).expect_success().text();
         assert_eq!(counted, "400\n".repeat(8));
     }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn changing_a_directory_of_results_does_not_wait_for_storage() {
+    let disk = SmallDisk::mount(512);
+    let dev = Dev::start_on(&disk);
+
+    // The results of an array that has not ended yet are listed only when the program needs them.
+    let array = dev.submit(&["--hold", "--array=1-3", "--shell", "echo $ZG_CHUNK >part"]);
+    let input = format!("job:{array}:parts");
+    let script = format!(
+        "touch {0}/started; until test -e {0}/go; do sleep 0.05; done
+        chmod 700 parts/2 && touch {0}/changed; ls parts/2; cat parts/*/part",
+        dev.folder().display()
+    );
+    let job = dev.submit(&["--host-tmp", "--input", &input, "--shell", &script]);
+    dev.zg(&["job", "release", &array]).expect_success();
+    let exists = |name: &str| dev.folder().join(name).exists();
+    dev.wait_until("the program runs", || exists("started"));
+
+    let storage = dev.pid("storage1");
+    signal(storage, libc::SIGSTOP);
+    dev.write("go", "");
+    dev.wait_until("the directory is changed", || exists("changed"));
+    signal(storage, libc::SIGCONT);
+
+    dev.expect_finished(&job);
+    let listed = dev.zg(&["logs", &job]).expect_success().text();
+    assert_eq!(listed, "part\n1\n2\n3\n");
 }

@@ -203,73 +203,62 @@ impl Filesystem for FuseHandler {
         reply.ok();
     }
 
-    fn opendir(&self, request: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    /// Never waits for a listing: an overlay that copies up a directory opens it while it blocks
+    /// the renames of its whole disk.
+    fn opendir(&self, _: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         // The kernel may cache listings that never change.
         let flags = if inode.0 <= JOBS {
             FopenFlags::empty()
         } else {
             FopenFlags::FOPEN_CACHE_DIR | FopenFlags::FOPEN_KEEP_CACHE
         };
-        self.server
-            .when_listed(inode.0, request.pid(), move |listed| match listed {
-                Ok(()) => reply.opened(FileHandle(0), flags),
-                Err(error) => reply.error(Errno::from_i32(error)),
-            });
+        reply.opened(FileHandle(0), flags);
     }
 
     fn readdir(
         &self,
-        _: &Request,
+        request: &Request,
         inode: INodeNo,
         _: FileHandle,
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        let is_directory =
-            self.server
-                .inodes()
-                .entries(inode.0, offset, &mut |next, name, attr| {
-                    reply.add(
-                        INodeNo(attr.inode),
-                        next,
-                        file_type(attr.kind),
-                        OsStr::from_bytes(name),
-                    )
-                });
-        if is_directory {
-            reply.ok()
-        } else {
-            reply.error(Errno::ENOENT)
-        }
+        let server = self.server.clone();
+        let answer = move |listed: Result<(), i32>| {
+            let mut add = |next, name: &[u8], attr: &Attr| {
+                let (inode, name) = (INodeNo(attr.inode), OsStr::from_bytes(name));
+                reply.add(inode, next, file_type(attr.kind), name)
+            };
+            match listed.map(|()| server.inodes().entries(inode.0, offset, &mut add)) {
+                Ok(true) => reply.ok(),
+                Ok(false) => reply.error(Errno::ENOENT),
+                Err(error) => reply.error(Errno::from_i32(error)),
+            }
+        };
+        self.server.when_listed(inode.0, request.pid(), answer);
     }
 
     fn readdirplus(
         &self,
-        _: &Request,
+        request: &Request,
         inode: INodeNo,
         _: FileHandle,
         offset: u64,
         mut reply: ReplyDirectoryPlus,
     ) {
-        let is_directory =
-            self.server
-                .inodes()
-                .entries(inode.0, offset, &mut |next, name, attr| {
-                    let inode = INodeNo(attr.inode);
-                    reply.add(
-                        inode,
-                        next,
-                        OsStr::from_bytes(name),
-                        &TTL,
-                        &file_attr(attr),
-                        Generation(0),
-                    )
-                });
-        if is_directory {
-            reply.ok()
-        } else {
-            reply.error(Errno::ENOENT)
-        }
+        let server = self.server.clone();
+        let answer = move |listed: Result<(), i32>| {
+            let mut add = |next, name: &[u8], attr: &Attr| {
+                let (inode, name) = (INodeNo(attr.inode), OsStr::from_bytes(name));
+                reply.add(inode, next, name, &TTL, &file_attr(attr), Generation(0))
+            };
+            match listed.map(|()| server.inodes().entries(inode.0, offset, &mut add)) {
+                Ok(true) => reply.ok(),
+                Ok(false) => reply.error(Errno::ENOENT),
+                Err(error) => reply.error(Errno::from_i32(error)),
+            }
+        };
+        self.server.when_listed(inode.0, request.pid(), answer);
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
