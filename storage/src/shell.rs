@@ -182,7 +182,7 @@ impl Shell {
     }
 
     /// Runs the core until a stop is requested, or until this node must leave the cluster or start
-    /// afresh.
+    /// afresh, or until its store is unusable.
     fn serve(
         &mut self,
         stop: &signal::Stop,
@@ -191,7 +191,7 @@ impl Shell {
         store: &Store,
     ) -> Result<(), Box<dyn Error>> {
         while !stop.requested() {
-            self.turn();
+            self.turn(store)?;
             if let Some(is_stalled) = probe.change(self.now) {
                 self.step(Event::DiskStalled { is_stalled }, Vec::new());
             }
@@ -205,7 +205,7 @@ impl Shell {
         Ok(())
     }
 
-    fn turn(&mut self) {
+    fn turn(&mut self, store: &Store) -> Result<(), String> {
         self.endpoint.wait(self.core.next_deadline());
         self.now = self.clock.now();
 
@@ -241,10 +241,19 @@ impl Shell {
             content,
         }) = self.disk.next_finished()
         {
+            // An unusable store reports all files as missing. No peer may receive that. After
+            // a restart, the node finds out which files are on its disk.
+            if !store.is_usable() {
+                return Err(format!(
+                    "an fsync in {} has failed: start this node again, and check its disk",
+                    store.dir().display()
+                ));
+            }
             self.step(Event::Performed { ticket, result }, content);
         }
 
         self.step(Event::Tick, Vec::new());
+        Ok(())
     }
 
     /// `content` is the payload of a message, or the data that was read. It is dropped unless an

@@ -7,6 +7,7 @@ mod reads;
 mod reconcile;
 mod registration;
 mod scenario;
+mod shell_exhaustion;
 mod shell_seed_peer;
 mod shell_storage;
 mod slow_link;

@@ -6,15 +6,15 @@ use std::time::Duration;
 use content::{
     Download, FetchError, Holder, HolderAddress, PutError, Source, SourcePart, hash_bytes,
 };
-use node::{Certificate, Endpoint, EndpointConfig, PeerClass};
+use node::{Certificate, PeerClass};
 use wire::limit::MIB;
 use wire::record::StoredFile;
 use wire::{
     BootNonce, ErrorCode, FileAddress, FileClass, FileId, FilePart, FileRequest, FixedPart,
-    Message, NodeId, PeerId, Role,
+    Message, NodeId, Role,
 };
 
-use crate::process::{Running, Site, bytes, fetch};
+use crate::process::{RawClient, Site, bytes, fetch};
 use crate::slow_link;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -367,42 +367,6 @@ fn a_file_that_exceeds_the_disk_is_refused_before_the_first_byte() {
             .count(),
         0
     );
-}
-
-/// A connection to the bulk socket that sends single frames.
-struct RawClient {
-    endpoint: Endpoint,
-    peer: PeerId,
-    node: NodeId,
-}
-
-impl RawClient {
-    fn connect(site: &Site, running: &Running) -> Self {
-        let node = NodeId::random();
-        let config = EndpointConfig::new(node, BootNonce::new(1, 1), site.client.clone());
-        let mut endpoint = Endpoint::open(config).expect("an endpoint");
-        let peer = endpoint
-            .connect(&running.bulk, None, Role::Storage, PeerClass::Bulk)
-            .expect("a connection");
-        Self {
-            endpoint,
-            peer,
-            node,
-        }
-    }
-
-    /// Sends a request and waits for the frames of the answer.
-    fn request(&mut self, frame: Vec<u8>) -> Vec<Vec<u8>> {
-        self.endpoint.send(self.peer, frame).expect("sent");
-        let mut answer = Vec::new();
-        while answer.is_empty() {
-            self.endpoint.wait(None);
-            self.endpoint.drain(1, &mut |_, _, frames| {
-                answer = frames.iter().map(|frame| frame.to_vec()).collect()
-            });
-        }
-        answer
-    }
 }
 
 #[test]

@@ -31,6 +31,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use memmap2::Mmap;
+use node::exhaustion;
 use wire::{FileId, Hash, NodeId};
 
 use crate::{Expected, Outline, OutlineHasher, hash_file, outline_file, outline_size};
@@ -143,6 +144,12 @@ impl Store {
         })
     }
 
+    /// False once an fsync has failed. No answer of the store can be trusted from then on, until it
+    /// is opened again.
+    pub fn is_usable(&self) -> bool {
+        !self.disk.is_bad()
+    }
+
     /// Whether the store has the file.
     pub fn have(&self, file: FileId) -> bool {
         !self.disk.is_bad() && lock(&self.files).contains_key(&file)
@@ -184,7 +191,8 @@ impl Store {
         let Ok(length) = self.length(file) else {
             return false;
         };
-        let found = fs::symlink_metadata(self.layout.of(file).1);
+        let path = self.layout.of(file).1;
+        let found = exhaustion::retry(|| fs::symlink_metadata(&path));
         let is_unmodified =
             found.is_ok_and(|found| found.len() == length && disk::is_sealed(&found));
         if !is_unmodified {
@@ -216,7 +224,7 @@ impl Store {
     }
 
     /// Verifies a file by reading all of it, and restores its metadata and outline. A damaged file
-    /// is set aside: see `damaged`.
+    /// is set aside: see `damaged`. Waits while descriptors or memory have run out.
     pub fn check(&self, file: FileId) -> Result<Stat, StoreError> {
         self.read_whole(file).map(|(stat, _)| stat)
     }
@@ -514,7 +522,8 @@ impl Store {
     fn read_whole(&self, file: FileId) -> Result<(Stat, Outline), StoreError> {
         let path = self.path(file)?;
         let fingerprint = |open: &File| open.metadata().map(|found| Fingerprint::of(&found));
-        let read = File::open(&path).and_then(|open| {
+        let read = exhaustion::retry(|| {
+            let open = File::open(&path)?;
             let before = fingerprint(&open)?;
             let outline = outline_file(&open)?;
             Ok((

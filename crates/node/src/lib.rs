@@ -21,6 +21,7 @@ pub mod directory;
 pub mod disk;
 pub mod endpoint;
 mod error;
+pub mod exhaustion;
 pub mod frame;
 pub mod identity;
 mod inbound;

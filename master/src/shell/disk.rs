@@ -25,6 +25,7 @@ use node::metrics::Histogram;
 use node::{Bell, Clock};
 use raft::eraftpb::{Entry, HardState};
 use raft_engine::{Command, Engine, LogBatch, MessageExt, ReadableSize};
+use rustix::io::Errno;
 
 use crate::core::{Persist, Recovered, Ticket};
 
@@ -257,7 +258,7 @@ impl OpenedDisk {
             let (entries, hard_state) = read_log(&engine)?;
             Ok((engine, entries, hard_state))
         })
-        .unwrap_or_else(|panic| Err(raft_engine::Error::Corruption(panic.message)))
+        .unwrap_or_else(|panic| Err(error_of_panic(panic.message)))
         .map_err(|source| {
             if is_damage(&source) {
                 damaged(&path, &source)
@@ -291,6 +292,21 @@ impl OpenedDisk {
                 hard_state,
             },
         })
+    }
+}
+
+/// A panic of raft-engine means damage, unless its message shows a failed system call that lacked
+/// descriptors, memory or threads.
+fn error_of_panic(message: String) -> raft_engine::Error {
+    let shortage = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN]
+        .into_iter()
+        .map(io::Error::from)
+        .find(|error| {
+            message.contains(&format!("{error:?}")) || message.contains(&error.to_string())
+        });
+    match shortage {
+        Some(error) => error.into(),
+        None => raft_engine::Error::Corruption(message),
     }
 }
 

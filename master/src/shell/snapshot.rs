@@ -8,6 +8,8 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::Path;
 
+use node::exhaustion;
+
 use super::data_dir::{numbered_files, write_new};
 use super::load_error::LoadError;
 use crate::core::SnapshotHeader;
@@ -63,13 +65,16 @@ pub(super) fn header(dir: &Path) -> Option<SnapshotHeader> {
     SnapshotHeader::decode(&bytes).ok()
 }
 
-/// Makes a snapshot durable, then deletes all but the newest two.
+/// Makes a snapshot durable, then deletes all but the newest two. Waits while descriptors or memory
+/// have run out: each attempt writes and syncs the whole file again.
 pub(super) fn save(dir: &Path, index: u64, mut bytes: Vec<u8>) -> io::Result<()> {
     let dir = dir.join(DIR);
     let hash = content::hash_bytes(&bytes);
     bytes.extend_from_slice(&hash.0);
-    write_new(&dir.join(format!("{index:020}{SUFFIX}")), &bytes)?;
-    let snapshots = numbered_files(&dir, SUFFIX)?;
+    let path = dir.join(format!("{index:020}{SUFFIX}"));
+    exhaustion::retry(|| write_new(&path, &bytes))?;
+
+    let snapshots = exhaustion::retry(|| numbered_files(&dir, SUFFIX))?;
     for (_, old) in &snapshots[..snapshots.len().saturating_sub(KEPT)] {
         fs::remove_file(old)?;
     }

@@ -400,13 +400,13 @@ fn is_right(store: &Store, file: FileId) -> bool {
             tracing::error!(%file, "cannot read a file: input/output error");
             store.trash(file).is_err()
         }
-        // The file is being written to, or memory or descriptors are exhausted. The content may
-        // still be right.
-        Err(StoreError::Unchecked(_) | StoreError::Io(_)) => true,
-        Err(error) => {
+        Err(error @ StoreError::FileUnknown(_)) => {
             tracing::warn!(%file, %error, "found a damaged file");
             false
         }
+        // No other error says anything about the content: the file may be being written to, for
+        // example.
+        Err(_) => true,
     }
 }
 

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use content::{Download, FetchError, Holder, HolderAddress};
-use node::{Certificate, PeerClass};
+use node::{Certificate, Endpoint, EndpointConfig, Frames, PeerClass};
 use rustix::process::{Pid, Signal, kill_process};
 use wire::record::StoredFile;
-use wire::{BootNonce, ClientKey, Duration, NodeId, Role};
+use wire::{BootNonce, ClientKey, Duration, NodeId, PeerId, Role};
 
 /// A directory with a storage node's files, keys and settings.
 pub struct Site {
@@ -184,6 +184,42 @@ impl Drop for Running {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+    }
+}
+
+/// A connection to the bulk socket that sends single messages.
+pub struct RawClient {
+    endpoint: Endpoint,
+    peer: PeerId,
+    pub node: NodeId,
+}
+
+impl RawClient {
+    pub fn connect(site: &Site, running: &Running) -> Self {
+        let node = NodeId::random();
+        let config = EndpointConfig::new(node, BootNonce::new(1, 1), site.client.clone());
+        let mut endpoint = Endpoint::open(config).expect("an endpoint");
+        let peer = endpoint
+            .connect(&running.bulk, None, Role::Storage, PeerClass::Bulk)
+            .expect("a connection");
+        Self {
+            endpoint,
+            peer,
+            node,
+        }
+    }
+
+    /// Sends a request and waits for the frames of the answer.
+    pub fn request(&mut self, frames: impl Into<Frames>) -> Vec<Vec<u8>> {
+        self.endpoint.send(self.peer, frames).expect("sent");
+        let mut answer = Vec::new();
+        while answer.is_empty() {
+            self.endpoint.wait(None);
+            self.endpoint.drain(1, &mut |_, _, frames| {
+                answer = frames.iter().map(|frame| frame.to_vec()).collect()
+            });
+        }
+        answer
     }
 }
 

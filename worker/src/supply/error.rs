@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io;
 
 use content::{FetchError, StoreError};
+use node::exhaustion::is_exhausted;
 use wire::DecodeError;
 
 use crate::core::Disturbance;
@@ -56,11 +57,10 @@ impl From<&str> for InputError {
 
 impl From<io::Error> for InputError {
     fn from(error: io::Error) -> Self {
-        match error.raw_os_error() {
-            Some(libc::ENOSPC | libc::EMFILE | libc::ENFILE | libc::ENOMEM) => {
-                Self::temporary(error)
-            }
-            _ => error.to_string().into(),
+        if error.kind() == io::ErrorKind::StorageFull || is_exhausted(&error) {
+            Self::temporary(error)
+        } else {
+            error.to_string().into()
         }
     }
 }
@@ -73,10 +73,10 @@ impl From<DecodeError> for InputError {
 
 impl From<StoreError> for InputError {
     fn from(error: StoreError) -> Self {
-        if matches!(error, StoreError::DiskFull) {
-            Self::temporary(error)
-        } else {
-            error.to_string().into()
+        match error {
+            StoreError::DiskFull => Self::temporary(error),
+            StoreError::Io(error) => error.into(),
+            _ => error.to_string().into(),
         }
     }
 }
@@ -103,5 +103,22 @@ impl From<&FetchError> for InputError {
 impl From<FetchError> for InputError {
     fn from(error: FetchError) -> Self {
         (&error).into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cache_without_descriptors_or_memory_does_not_make_an_input_missing() {
+        let kind_of = |errno| {
+            let error = StoreError::from(io::Error::from_raw_os_error(errno));
+            InputError::from(error).kind
+        };
+        for errno in [libc::EMFILE, libc::ENFILE, libc::ENOMEM] {
+            assert_eq!(kind_of(errno), Disturbance::Temporary);
+        }
+        assert_eq!(kind_of(libc::EACCES), Disturbance::InputMissing);
     }
 }

@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use node::exhaustion;
 use wire::Hash;
 use wire::limit::MIB;
 
@@ -47,6 +48,8 @@ pub struct Source {
     /// The file read last. Only one is kept open, because there may be more parts than a process
     /// may open files.
     open: Option<(PathBuf, File)>,
+    /// True if reads wait while descriptors or memory have run out, instead of failing.
+    pub is_patient: bool,
 }
 
 impl Source {
@@ -62,6 +65,7 @@ impl Source {
             starts,
             length,
             open: None,
+            is_patient: false,
         }
     }
 
@@ -157,6 +161,7 @@ impl Source {
                 .map_err(|error| local("cannot read the temporary copy of the input", &error)),
             SourcePart::File { path, offset, .. } => {
                 let at = offset + within;
+                let is_patient = self.is_patient;
                 let mut read = || {
                     if self.open.as_ref().is_none_or(|(open, _)| open != path) {
                         self.open = Some((path.clone(), File::open(path)?));
@@ -164,7 +169,12 @@ impl Source {
                     let (_, file) = self.open.as_ref().expect("opened above");
                     file.read_exact_at(into, at)
                 };
-                read().map_err(|error| match error.kind() {
+                let read = if is_patient {
+                    exhaustion::retry(read)
+                } else {
+                    read()
+                };
+                read.map_err(|error| match error.kind() {
                     io::ErrorKind::UnexpectedEof => {
                         local(path.display(), "the file became shorter while it was read")
                     }

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
 
+use node::exhaustion::is_exhausted;
 use rustix::fs::FallocateFlags;
 use wire::limit::BLOCK_SIZE;
 use wire::{FileId, Hash};
@@ -442,11 +443,15 @@ impl Cached {
         };
 
         let mut bytes = vec![0; (self.length - block * BLOCK).min(BLOCK) as usize];
-        // A read error, or a file that is too short, counts as a wrong block.
         let read = self
             .file()
             .and_then(|file| file.read_exact_at(&mut bytes, block * BLOCK));
-        let is_right = read.is_ok() && outline.holds(block, &bytes);
+        let is_right = match read {
+            Ok(()) => outline.holds(block, &bytes),
+            Err(error) if is_exhausted(&error) => return Err(error.into()),
+            // Any other read error, or a file that is too short, counts as a wrong block.
+            Err(_) => false,
+        };
 
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;

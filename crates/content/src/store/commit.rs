@@ -279,8 +279,13 @@ impl Store {
         if changed.len() > DIRECTORIES_SYNCED_MAX {
             return self.disk.sync_filesystem(&self.lock);
         }
-        changed
-            .iter()
-            .try_for_each(|directory| self.disk.sync_directory(directory))
+        for path in changed {
+            // Descriptors may have run out. Syncing the whole filesystem needs no new one.
+            let Ok(directory) = File::open(path) else {
+                return self.disk.sync_filesystem(&self.lock);
+            };
+            self.disk.sync_directory(&directory)?;
+        }
+        Ok(())
     }
 }

@@ -239,9 +239,9 @@ impl Disk {
         fs::rename(from, to)
     }
 
-    pub(super) fn sync_directory(&self, path: &Path) -> io::Result<()> {
+    pub(super) fn sync_directory(&self, directory: &File) -> io::Result<()> {
         self.step(Step::SyncDirectory)
-            .and_then(|()| File::open(path)?.sync_all())
+            .and_then(|()| directory.sync_all())
             .inspect_err(|error| self.mark_bad("fsync of a directory", error))
     }
 

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use node::exhaustion::is_exhausted;
 use wire::{FileId, NodeId};
 
 use super::disk::MOVING_EXTENSION;
@@ -118,6 +119,7 @@ impl StoreLayout {
                     path: path.clone(),
                     why: error.to_string(),
                 }),
+            Err(error) if is_exhausted(&error) => Err(error.into()),
             Err(error) => Err(StoreError::Unusable {
                 path,
                 why: error.to_string(),

@@ -313,3 +313,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_panic_for_lack_of_descriptors_or_threads_is_not_damage() {
+    for errno in [Errno::MFILE, Errno::NOMEM, Errno::AGAIN] {
+        let error = raft_engine::Error::Io(errno.into());
+        let message = format!("called `Result::unwrap()` on an `Err` value: {error:?}");
+        assert!(!is_damage(&error_of_panic(message)), "{errno}");
+    }
+    assert!(is_damage(&error_of_panic("index out of bounds".into())));
+}

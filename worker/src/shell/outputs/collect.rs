@@ -324,10 +324,14 @@ pub(crate) fn collect_streams(
         let from = slot.join("spool").join(name);
         match length {
             0 => Ok(Piece::default()),
-            _ if take == Take::Heads || length <= read_size_max => {
-                read_head(&from).map(Piece::Bytes)
-            }
+            _ if take == Take::Heads => read_head(&from).map(Piece::Bytes),
             _ => {
+                // If reading fails, descriptors may have run out. Renaming needs none.
+                if length <= read_size_max
+                    && let Ok(bytes) = read_head(&from)
+                {
+                    return Ok(Piece::Bytes(bytes));
+                }
                 let path = directory.outbox(current.run.id, name);
                 fs::rename(from, &path).map(|()| Piece::File { path, length })
             }

@@ -10,6 +10,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use content::{Hasher, SourcePart};
+use node::exhaustion;
 use sandbox::{PackManifest, PackedFile};
 use wire::result::{Bundle, OutputEntry, OutputIndex};
 use wire::{FileId, Hash};
@@ -153,7 +154,7 @@ impl RunOutputs {
                 .transpose()?;
             io::Result::Ok((manifest.unwrap_or_default(), self.stdout.hash()?))
         };
-        match read() {
+        match exhaustion::retry(read) {
             Ok((manifest, stdout)) => self.assemble(manifest, Some(stdout), size_max),
             Err(error) => self.without_files(format!("cannot read the outputs: {error}"), size_max),
         }

@@ -292,7 +292,10 @@ impl Uploader {
             });
         }
 
+        // Outputs that cannot be read are dropped, and their chunk fails.
         let mut source = Source::new(parts);
+        source.is_patient = true;
+
         let (stored, outline) = self.put(&mut source)?;
         // Jobs do not read the streams of others, and the next save replaces this one.
         let has_files = parcels
