@@ -1,58 +1,110 @@
-//! Accepts connections while file descriptors are left.
+//! Accepts connections, and limits their number as all roles do: see `node::connections`.
 //!
-//! Connections are refused when three quarters of the descriptors are in use: the rest are needed
-//! to serve the open ones. Each is closed before the next is accepted, or a burst could take all
-//! descriptors for a moment.
+//! A connection counts against its address until one of its requests has a valid token, and from
+//! then on against the token's account.
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
+use axum::extract::connect_info::Connected;
 use axum_server::{AddrListener, Address};
-use rustix::process::{Resource, getrlimit};
+use ledger::Name;
+use node::Clock;
+use node::connections::{Connections, Holder, files_max};
 use tokio::net::{TcpListener, TcpStream};
 
-pub(crate) struct LimitedListener(TcpListener);
+/// Time for the tasks of closed connections to release their descriptors.
+const RELEASE_PAUSE: Duration = Duration::from_millis(1);
 
-/// The server selects its listener by the type of the address.
+pub(crate) struct LimitedListener {
+    listener: TcpListener,
+    connections: Arc<Mutex<Connections>>,
+}
+
+/// One end of a connection. The server selects its listener by the type of the address.
 #[derive(Clone)]
-pub(crate) struct LimitedAddress(SocketAddr);
+pub(crate) struct LimitedAddress {
+    address: SocketAddr,
+    descriptor: RawFd,
+    connections: Arc<Mutex<Connections>>,
+}
 
 impl Address for LimitedAddress {
     type Stream = TcpStream;
     type Listener = LimitedListener;
 }
 
+impl Connected<LimitedAddress> for LimitedAddress {
+    fn connect_info(peer: LimitedAddress) -> Self {
+        peer
+    }
+}
+
+impl LimitedAddress {
+    /// Counts the connection of this peer against an account.
+    pub(crate) fn identify(&self, account: Name) {
+        lock(&self.connections).identify(self.descriptor, Holder::Account(account.0));
+    }
+}
+
 impl LimitedListener {
     pub(crate) async fn bind(address: SocketAddr) -> io::Result<Self> {
-        TcpListener::bind(address).await.map(Self)
+        Ok(Self {
+            listener: TcpListener::bind(address).await?,
+            connections: Arc::default(),
+        })
     }
 
     pub(crate) fn address(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
+        self.listener.local_addr()
     }
 }
 
 impl AddrListener<TcpStream, LimitedAddress> for LimitedListener {
     async fn bind_to(address: LimitedAddress) -> io::Result<Self> {
-        Self::bind(address.0).await
+        Self::bind(address.address).await
     }
 
     async fn accept_stream(&self) -> io::Result<(TcpStream, LimitedAddress)> {
+        let port = self.address()?.port();
         loop {
-            let (stream, peer) = self.0.accept().await?;
-            let file_limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-            // The kernel assigns the lowest free descriptor, so its number shows how many are in
-            // use.
-            if u64::from(stream.as_raw_fd().unsigned_abs()) < file_limit / 4 * 3 {
-                // Otherwise the end of a streamed response waits 40 ms for an acknowledgement.
-                let _ = stream.set_nodelay(true);
-                return Ok((stream, LimitedAddress(peer)));
+            let has_closed = lock(&self.connections).close_surplus(Clock.now());
+            if has_closed {
+                tokio::time::sleep(RELEASE_PAUSE).await;
             }
+
+            // The kernel assigns the lowest free descriptor, so its number shows how many are in
+            // use. The last ones are needed to serve the open connections.
+            let (stream, address) = self.listener.accept().await?;
+            let descriptor = stream.as_raw_fd();
+            if u64::from(descriptor.unsigned_abs()) >= files_max() / 8 * 7 {
+                continue;
+            }
+
+            lock(&self.connections).add(descriptor, port, None);
+            // Otherwise the end of a streamed response waits 40 ms for an acknowledgement.
+            let _ = stream.set_nodelay(true);
+            let peer = LimitedAddress {
+                address,
+                descriptor,
+                connections: self.connections.clone(),
+            };
+            return Ok((stream, peer));
         }
     }
 
     fn get_local_addr(&self) -> io::Result<LimitedAddress> {
-        self.address().map(LimitedAddress)
+        Ok(LimitedAddress {
+            address: self.address()?,
+            descriptor: self.listener.as_raw_fd(),
+            connections: self.connections.clone(),
+        })
     }
+}
+
+fn lock(connections: &Mutex<Connections>) -> MutexGuard<'_, Connections> {
+    connections.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{RawPathParams, Request, State};
+use axum::extract::{ConnectInfo, RawPathParams, Request, State};
 use axum::http::header::{ACCEPT, ALLOW, CONTENT_TYPE, SET_COOKIE};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::{self, Next};
@@ -110,7 +110,7 @@ async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
         uploads,
         proxy: config.proxy.clone(),
     };
-    let app = app(Arc::new(gateway)).into_make_service();
+    let app = app(Arc::new(gateway)).into_make_service_with_connect_info::<LimitedAddress>();
 
     let handle = Handle::new();
     let mut terminate = signal(SignalKind::terminate())?;
@@ -139,7 +139,10 @@ async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
     };
     println!("ready: {scheme}://{address}");
 
-    let mut server = Server::<LimitedAddress>::from_listener(listener).handle(handle);
+    // The limit for the head starts only with its first bytes, so a silent client needs another.
+    let mut server = Server::<LimitedAddress>::from_listener(listener)
+        .handle(handle)
+        .first_request_timeout(HEAD_TIMEOUT);
     server
         .http_builder()
         .http1()
@@ -395,6 +398,9 @@ async fn answer(
         .access
         .check_token(&gateway.pool, &head.headers, route.scope, is_read)
         .await?;
+    if let Some(ConnectInfo(peer)) = head.extensions.get::<ConnectInfo<LimitedAddress>>() {
+        peer.identify(caller.account);
+    }
 
     let mut call = Call {
         path: head.uri.path().to_owned(),

@@ -1,18 +1,24 @@
 //! Forwards a port to a container. The container has only a loopback network, so this process
 //! accepts connections and relays their bytes. The container itself cannot open connections to
 //! other machines.
+//!
+//! Anybody may connect, and each connection takes two descriptors of the worker. So one port gets
+//! an eighth of them at most, and all ports together leave half of them free.
 
 use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use rustix::process::{Resource, getrlimit};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::runtime::Builder;
+use tokio::sync::Semaphore;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 use tokio::time::{sleep, timeout};
 
@@ -57,16 +63,23 @@ impl Port {
             // From here on, this thread's new sockets are in the container's network. The listener
             // stays in the host's.
             move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
-            runtime.block_on(forward(listener, inside, closed))
+            let files_max = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+            runtime.block_on(forward(listener, inside, files_max, closed))
         })?;
         Ok(Self { _open: open })
     }
 }
 
-/// Forwards connections until the port is closed.
-async fn forward(listener: TcpListener, inside: u16, closed: Receiver<()>) -> io::Result<()> {
+/// Forwards connections until the port is closed. The process may have `files_max` open files.
+async fn forward(
+    listener: TcpListener,
+    inside: u16,
+    files_max: u64,
+    closed: Receiver<()>,
+) -> io::Result<()> {
     let inside = SocketAddr::from((Ipv4Addr::LOCALHOST, inside));
     let listener = tokio::net::TcpListener::from_std(listener)?;
+    let permits = Arc::new(Semaphore::new((files_max / 16) as usize));
     tokio::spawn(async move {
         loop {
             // Accepting fails if this process has too many open files.
@@ -74,7 +87,18 @@ async fn forward(listener: TcpListener, inside: u16, closed: Receiver<()>) -> io
                 sleep(START_PAUSE).await;
                 continue;
             };
+
+            // The kernel assigns the lowest free descriptor, so its number shows how many are in
+            // use.
+            if u64::from(outer.as_raw_fd().unsigned_abs()) >= files_max / 2 {
+                continue;
+            }
+            let Ok(permit) = permits.clone().try_acquire_owned() else {
+                continue;
+            };
+
             tokio::spawn(async move {
+                let _permit = permit;
                 if let Ok(mut inner) = TcpStream::connect(inside).await {
                     // Either side may end the connection at any time.
                     let _ = copy_bidirectional(&mut outer, &mut inner).await;
@@ -84,4 +108,42 @@ async fn forward(listener: TcpListener, inside: u16, closed: Receiver<()>) -> io
     });
     let _ = closed.await;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpStream;
+
+    use super::*;
+
+    #[test]
+    fn connections_beyond_the_share_of_a_port_are_closed() {
+        const FILES_MAX: u64 = 1_024;
+        let container = TcpListener::bind("127.0.0.1:0").unwrap();
+        let inside = container.local_addr().unwrap().port();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let (_open, closed) = oneshot::channel();
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        thread::spawn(move || runtime.block_on(forward(listener, inside, FILES_MAX, closed)));
+
+        let mut forwarded = Vec::new();
+        for _ in 0..FILES_MAX / 16 {
+            let outer = TcpStream::connect(address).unwrap();
+            let (inner, _) = container.accept().unwrap();
+            forwarded.push((outer, inner));
+        }
+
+        let mut surplus = TcpStream::connect(address).unwrap();
+        surplus
+            .set_read_timeout(Some(Duration::from_secs(60)))
+            .unwrap();
+        assert_eq!(surplus.read(&mut [0]).unwrap(), 0);
+
+        let (outer, inner) = &mut forwarded[0];
+        outer.write_all(b"x").unwrap();
+        assert_eq!(inner.read(&mut [0]).unwrap(), 1);
+    }
 }

@@ -16,8 +16,9 @@ use std::{fs, io};
 use wire::record::AdmittedKey;
 use wire::{ClientKey, Instant, NodeId, Role};
 
-use crate::certificate::Certificate;
+use crate::certificate::{Certificate, CertificateError};
 use crate::clock::Clock;
+use crate::exhaustion::is_exhausted;
 
 /// Minimum time between two reads of the directory that are caused by unknown keys.
 const REREAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,6 +39,8 @@ pub(crate) struct AllowList {
 #[derive(Debug, Default)]
 struct AllowListState {
     entries: BTreeMap<ClientKey, KeyHolder>,
+    /// The certificates in the directory at the last complete read.
+    certified: BTreeMap<ClientKey, KeyHolder>,
     /// Keys added by `admit`.
     added: BTreeMap<ClientKey, KeyHolder>,
     /// Keys listed by the masters. `None` = the key is revoked.
@@ -52,8 +55,8 @@ struct AllowListState {
 pub(crate) struct KeyHolder {
     pub(crate) role: Option<Role>,
     pub(crate) node: Option<NodeId>,
-    /// True for the clients and workers of an account: the masters decide what each may do.
-    pub(crate) is_account: bool,
+    /// See `AdmittedKey::account`. Unless it is 0, the masters decide what the key may do.
+    pub(crate) account: u64,
 }
 
 impl AllowList {
@@ -112,7 +115,7 @@ impl AllowList {
             Some(KeyHolder {
                 role: Some(role),
                 node,
-                is_account: listed.account.get() != 0,
+                account: listed.account.get(),
             })
         };
         let mut state = self.lock();
@@ -127,10 +130,8 @@ impl AllowList {
     /// The certificates that name a role and a node.
     pub(crate) fn certified(&self) -> Vec<AdmittedKey> {
         let files = self
-            .dir
-            .as_deref()
-            .map(read_dir)
-            .unwrap_or_default()
+            .read_certificates()
+            .unwrap_or_else(|| self.lock().certified.clone())
             .into_iter();
         let listed = |(key, holder): (ClientKey, KeyHolder)| {
             Some(AdmittedKey {
@@ -163,6 +164,11 @@ impl AllowList {
             .expect("no thread panics while it holds the list")
     }
 
+    /// `None` if descriptors or memory have run out. That must not revoke any key.
+    fn read_certificates(&self) -> Option<BTreeMap<ClientKey, KeyHolder>> {
+        self.dir.as_deref().map_or(Some(BTreeMap::new()), read_dir)
+    }
+
     fn refresh_locked(&self, state: &mut AllowListState) {
         // A directory that cannot be read admits no key.
         let stamp_of = |dir| {
@@ -177,7 +183,13 @@ impl AllowList {
         let is_settled =
             stamp.is_some_and(|stamp| Clock.wall().0 as i64 * 1_000 - stamp > STAMP_STEP_NS);
 
-        let mut entries = self.dir.as_deref().map(read_dir).unwrap_or_default();
+        let certified = self.read_certificates();
+        state.stamp = stamp.filter(|_| is_settled && certified.is_some());
+        if let Some(certified) = certified {
+            state.certified = certified;
+        }
+
+        let mut entries = state.certified.clone();
         entries.extend(&state.added);
         for (key, holder) in &state.listed {
             match holder {
@@ -186,7 +198,6 @@ impl AllowList {
             };
         }
 
-        state.stamp = stamp.filter(|_| is_settled);
         state.read_at = Some(Clock.now());
         if entries != state.entries {
             tracing::info!(keys = entries.len(), "the admitted keys have changed");
@@ -196,13 +207,14 @@ impl AllowList {
     }
 }
 
-fn read_dir(dir: &Path) -> BTreeMap<ClientKey, KeyHolder> {
+fn read_dir(dir: &Path) -> Option<BTreeMap<ClientKey, KeyHolder>> {
     let mut entries = BTreeMap::new();
     let mut paths: Vec<PathBuf> = match fs::read_dir(dir) {
         Ok(files) => files.flatten().map(|file| file.path()).collect(),
+        Err(error) if is_exhausted(&error) => return None,
         Err(error) => {
             tracing::error!(dir = %dir.display(), %error, "cannot read certificates: all keys are refused");
-            return entries;
+            return Some(entries);
         }
     };
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "key"));
@@ -212,6 +224,7 @@ fn read_dir(dir: &Path) -> BTreeMap<ClientKey, KeyHolder> {
     for path in paths {
         let certificate = match Certificate::load(&path) {
             Ok(certificate) => certificate,
+            Err(CertificateError::Io { source, .. }) if is_exhausted(&source) => return None,
             Err(error) => {
                 tracing::warn!(%error, "certificate ignored");
                 continue;
@@ -225,14 +238,14 @@ fn read_dir(dir: &Path) -> BTreeMap<ClientKey, KeyHolder> {
         let entry = KeyHolder {
             role: certificate.role(),
             node: certificate.node(),
-            is_account: false,
+            account: 0,
         };
         if entry.node.is_none() && entry.role.is_some_and(|role| role != Role::Client) {
             tracing::warn!(path = %path.display(), "certificate has a role but no node: most of its holder's messages will be refused");
         }
         entries.insert(certificate.public, entry);
     }
-    entries
+    Some(entries)
 }
 
 #[cfg(test)]
@@ -256,7 +269,7 @@ mod tests {
             Some(KeyHolder {
                 role: Some(Role::Worker),
                 node: Some(node),
-                is_account: false
+                account: 0
             })
         );
         assert_eq!(list.owner(node), Some(late.public));

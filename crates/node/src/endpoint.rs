@@ -27,6 +27,7 @@ use crate::allow_list::{AllowList, KeyHolder};
 use crate::bell::Bell;
 use crate::certificate::Certificate;
 use crate::clock::Clock;
+use crate::connections::Connections;
 use crate::context::SharedContext;
 use crate::error::EndpointError;
 use crate::frame::Frame;
@@ -51,6 +52,9 @@ const QUEUES_FULL_MAX: usize = 8;
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval at which the certificate directory is checked for removed keys.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// On a socket without keys, anybody completes the handshake. A connection is closed unless it
+/// sends a message with a valid token within this time.
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The configuration of an endpoint. `new` sets defaults for all fields but the first three.
 #[derive(Clone)]
@@ -106,6 +110,8 @@ struct Router {
     class: PeerClass,
     protection: Protection,
     bound: String,
+    /// `None` for a local socket.
+    port: Option<u16>,
 }
 
 /// A socket to receive from.
@@ -131,6 +137,7 @@ pub struct Endpoint {
     routers: Vec<Router>,
     dealers: BTreeMap<PeerId, Dealer>,
     inbound: InboundPeers,
+    connections: Connections,
     /// Inbound peers with queued messages.
     waiting: BTreeSet<PeerId>,
     queue_limits: QueueLimits,
@@ -187,6 +194,7 @@ impl Endpoint {
             routers: Vec::new(),
             dealers: BTreeMap::new(),
             inbound: InboundPeers::new(config.binds.len(), INBOUND_PEERS_MAX),
+            connections: Connections::default(),
             waiting: BTreeSet::new(),
             queue_limits: QueueLimits {
                 bytes_max: config.queue_bytes_max,
@@ -237,6 +245,9 @@ impl Endpoint {
                 address: address.clone(),
                 source,
             })?;
+        let port = bound
+            .strip_prefix("tcp://")
+            .and_then(|address| address.rsplit_once(':')?.1.parse().ok());
         let bound = parsed.bound(&bound);
         if let Some(path) = address.strip_prefix("ipc://") {
             fs::set_permissions(path, fs::Permissions::from_mode(0o600)).map_err(|source| {
@@ -255,6 +266,7 @@ impl Endpoint {
             class,
             protection: parsed.protection,
             bound,
+            port,
         });
         Ok(())
     }
@@ -310,7 +322,7 @@ impl Endpoint {
             KeyHolder {
                 role: Some(role),
                 node: Some(node),
-                is_account: false,
+                account: 0,
             },
         );
     }
@@ -491,9 +503,9 @@ impl Endpoint {
     ) -> usize {
         self.turn += 1;
         let now = self.clock.now();
-        self.refresh_allow_list(now);
+        self.refresh(now);
         self.follow_connections(now);
-        self.check_unread(now);
+        self.check_connections(now);
         self.flush(now);
 
         let mut sockets = self.readable();
@@ -524,6 +536,8 @@ impl Endpoint {
             }
         }
 
+        // This comes last, because a new connection is identified by its first message.
+        self.connections.close_surplus(now);
         self.has_more = !sockets.is_empty();
         handed
     }
@@ -552,23 +566,33 @@ impl Endpoint {
             .collect()
     }
 
-    /// Revokes removed certificates within a second, even on established connections.
-    fn refresh_allow_list(&mut self, now: Instant) {
+    /// Revokes removed certificates within a second, even on established connections, and opens
+    /// the sockets that could not be opened before.
+    fn refresh(&mut self, now: Instant) {
         if now.since(self.refreshed_at) >= REFRESH_INTERVAL {
             self.allow_list.refresh();
+            self.open_missing_links();
             self.refreshed_at = now;
         }
     }
 
-    /// Tracks new connections, and closes those with too much unread data.
-    fn check_unread(&mut self, now: Instant) {
-        let is_due = now.since(self.checked_at) >= unread::CHECK_INTERVAL;
+    /// Tracks new connections. Closes those that have not authenticated in time, or have too much
+    /// unread data.
+    fn check_connections(&mut self, now: Instant) {
         for router in &mut self.routers {
-            if is_due || router.unread.monitor.is_readable {
-                router.unread.check(!router.socket.is_readable());
+            let deadline = (router.protection == Protection::Token).then(|| now + TOKEN_TIMEOUT);
+            while let Some(connection) = router.unread.next_accepted() {
+                if let Some(port) = router.port {
+                    self.connections.add(connection, port, deadline);
+                }
             }
         }
-        if is_due {
+
+        if now.since(self.checked_at) >= unread::CHECK_INTERVAL {
+            for router in &mut self.routers {
+                router.unread.check(!router.socket.is_readable());
+            }
+            self.connections.close_overdue(now);
             self.checked_at = now;
         }
     }

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use wire::PeerId;
 
 use crate::admission::Grant;
+use crate::connections::Holder;
 use crate::peer::Identity;
 use crate::queue::SendQueue;
 
@@ -23,6 +24,8 @@ pub(crate) struct InboundPeer {
     /// Version of the allow-list that `grant` was read from.
     pub(crate) version: u64,
     pub(crate) identity: Identity,
+    /// Whom its connection counts against. `None` = its key is not admitted.
+    pub(crate) holder: Option<Holder>,
     /// True if the peer sends an empty frame before each message, like a REQ socket, and expects
     /// one before each answer.
     pub(crate) has_delimiter: bool,
@@ -121,6 +124,7 @@ mod tests {
                 class: PeerClass::Control,
                 is_account: false,
             },
+            holder: None,
             has_delimiter: false,
             queue: SendQueue::default(),
             has_logged_refusal: false,

@@ -15,6 +15,7 @@ pub mod bell;
 pub mod certificate;
 pub mod channel;
 pub mod clock;
+pub mod connections;
 mod contacts;
 mod context;
 pub mod directory;

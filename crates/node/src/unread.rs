@@ -68,16 +68,21 @@ impl Unread {
         }
     }
 
-    /// Tracks opened and closed connections, and closes those with too many unread bytes.
-    pub(crate) fn check(&mut self, is_drained: bool) {
-        while let Some((event, connection)) = self.monitor.next_event() {
+    /// Tracks opened and closed connections, and returns the next new one.
+    pub(crate) fn next_accepted(&mut self) -> Option<RawFd> {
+        loop {
+            let (event, connection) = self.monitor.next_event()?;
             if event == zmq_sys::ZMQ_EVENT_ACCEPTED {
                 self.connections
                     .insert(connection, CountedConnection::default());
-            } else {
-                self.connections.remove(&connection);
+                return Some(connection);
             }
+            self.connections.remove(&connection);
         }
+    }
+
+    /// Closes the connections with too many unread bytes.
+    pub(crate) fn check(&mut self, is_drained: bool) {
         self.connections.retain(|connection, known| {
             // Local sockets do not count their bytes. Only the user of this process can connect to
             // them.

@@ -379,6 +379,32 @@ fn a_req_socket_is_supported() {
 }
 
 #[test]
+fn a_connection_without_a_valid_token_is_closed() {
+    let mut cluster = a_cluster();
+    let mut config = EndpointConfig::new(SERVER, BootNonce::new(1, 1), Certificate::new());
+    config.token_check = Some(std::sync::Arc::new(|_, _| false));
+    config.binds = vec![Bind {
+        address: "plain://127.0.0.1:*".into(),
+        class: PeerClass::Bulk,
+    }];
+    cluster.server = Endpoint::open(config).unwrap();
+
+    let address = cluster.address().replace("plain://", "tcp://");
+    let raw = a_raw_socket(zmq::DEALER, &address, None);
+    raw.socket.send(watch(W1, 1), 0).unwrap();
+    assert_eq!(
+        answered(&raw.answer(&mut cluster)),
+        Answered::Error(ErrorCode::NotAllowed, 1)
+    );
+
+    let closed = zmq::SocketEvent::DISCONNECTED.to_raw().to_ne_bytes();
+    cluster.until("the end of the connection", |_| {
+        let event = raw.monitor.recv_multipart(zmq::DONTWAIT).ok()?;
+        event[0].starts_with(&closed).then_some(())
+    });
+}
+
+#[test]
 fn a_local_socket_needs_no_keys_and_is_closed_to_other_users() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("bulk");

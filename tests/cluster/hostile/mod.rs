@@ -2,6 +2,7 @@
 //! of SECURITY.md.
 
 mod accounts;
+mod connections;
 mod keys;
 mod machine;
 

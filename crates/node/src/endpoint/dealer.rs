@@ -207,6 +207,21 @@ impl Endpoint {
         Ok(())
     }
 
+    /// Opens the sockets that are needed but missing, because descriptors had run out.
+    pub(super) fn open_missing_links(&mut self) {
+        let missing: Vec<PeerId> = self
+            .dealers
+            .iter()
+            .filter(|(_, dealer)| dealer.is_needed && dealer.link.is_none())
+            .map(|(peer, _)| *peer)
+            .collect();
+        for peer in missing {
+            if let Err(error) = self.open_link(peer) {
+                tracing::debug!(%error, "cannot open a connection yet");
+            }
+        }
+    }
+
     /// Replaces broken outgoing connections. libzmq would reconnect by itself, but with the same
     /// routing id, and the server ignores such a connection while it considers the old one alive.
     pub(super) fn follow_connections(&mut self, now: Instant) {

@@ -1,12 +1,15 @@
 //! Receives messages, identifies their senders, and passes on those that admission accepts.
 
+use std::os::fd::RawFd;
+
 use wire::{ClientKey, ErrorCode, Kind, MasterLink, PeerId, Role, ToClient};
 
 use super::Endpoint;
 use crate::address::Protection;
 use crate::admission::{self, Grant, Refusal};
-use crate::allow_list::AllowList;
+use crate::allow_list::{AllowList, KeyHolder};
 use crate::certificate::parse_z85;
+use crate::connections::Holder;
 use crate::frame::{Frame, ZmqMessage};
 use crate::inbound::InboundPeer;
 use crate::peer::{Identity, PeerClass};
@@ -22,11 +25,12 @@ impl Endpoint {
         each: &mut dyn FnMut(PeerId, &Identity, Vec<Frame>),
     ) -> Option<bool> {
         let routing_id = self.routers[router].socket.receive_routing_id()?;
+        let (received, connection) = self.receive_after(router, &routing_id);
         let ReceivedMessage {
             mut frames,
             mut count,
             ..
-        } = self.receive_after(router, &routing_id);
+        } = received;
         let has_delimiter = count > 1 && frames.first().is_some_and(|frame| frame.is_empty());
         if has_delimiter {
             frames.remove(0);
@@ -39,7 +43,11 @@ impl Endpoint {
             Some(Frame::Message(message)) => message.user(),
             Some(Frame::Bytes(_) | Frame::Shared(_)) | None => "",
         };
+        let last_peer = PeerId(self.last_peer);
         let peer = self.inbound_peer(router, &routing_id, user);
+        if let Some(connection) = connection {
+            self.identify_connection(connection, peer, peer > last_peer);
+        }
 
         let turn = self.turn;
         let inbound = self.inbound.get_mut(peer).expect("inserted above");
@@ -84,8 +92,28 @@ impl Endpoint {
         }
     }
 
-    /// Receives the frames that follow a routing id, and counts them as read.
-    fn receive_after(&mut self, router: usize, routing_id: &ZmqMessage) -> ReceivedMessage {
+    /// Counts a connection against the holder of its key. libzmq reveals the key of a connection
+    /// only with a message.
+    fn identify_connection(&mut self, connection: RawFd, peer: PeerId, is_new: bool) {
+        let inbound = self.inbound.get(peer).expect("it has sent a message");
+        let (Some(holder), Some(port)) = (inbound.holder, self.routers[inbound.router].port) else {
+            return;
+        };
+
+        // The first message may be read before the event of the new connection.
+        if is_new {
+            self.connections.add(connection, port, None);
+        }
+        self.connections.identify(connection, holder);
+    }
+
+    /// Receives the frames that follow a routing id, and counts them as read. Also returns the
+    /// descriptor of their connection.
+    fn receive_after(
+        &mut self,
+        router: usize,
+        routing_id: &ZmqMessage,
+    ) -> (ReceivedMessage, Option<RawFd>) {
         let socket = &mut self.routers[router].socket;
         let received = if routing_id.has_more() {
             // A REQ socket sends an empty frame first.
@@ -103,7 +131,7 @@ impl Endpoint {
         self.routers[router]
             .unread
             .note_read(connection, received.count, received.size);
-        received
+        (received, connection)
     }
 
     /// Receives one message from a server that we connected to. Returns the same as
@@ -175,7 +203,12 @@ impl Endpoint {
             return peer;
         }
 
-        let (grant, key, is_account) = self.grant(router, routing_id, user);
+        let (grant, key, entry) = self.grant(router, routing_id, user);
+        let is_account = entry.is_some_and(|entry| entry.account != 0);
+        let holder = entry.map(|entry| match entry.account {
+            0 | u64::MAX => Holder::Key(key),
+            account => Holder::Account(account),
+        });
         let (role, node) = match grant {
             Some(Grant::Certificate { role, node }) => (role.unwrap_or(Role::Client), node),
             Some(Grant::Server { .. } | Grant::Local) | None => (Role::Client, None),
@@ -187,6 +220,7 @@ impl Endpoint {
         {
             // The same connection, but the certificates have changed.
             inbound.grant = grant;
+            inbound.holder = holder;
             inbound.version = version;
             inbound.identity.role = role;
             // Never clear this flag: an account's key stays an account's key after it is revoked.
@@ -209,6 +243,7 @@ impl Endpoint {
                 class: self.routers[router].class,
                 is_account,
             },
+            holder,
             has_delimiter: false,
             queue: SendQueue::new(self.queued_total.clone()),
             has_logged_refusal: false,
@@ -223,24 +258,23 @@ impl Endpoint {
         router: usize,
         routing_id: &[u8],
         user: &str,
-    ) -> (Option<Grant>, ClientKey, bool) {
+    ) -> (Option<Grant>, ClientKey, Option<KeyHolder>) {
         let key = match self.routers[router].protection {
-            Protection::Path => return (Some(Grant::Local), ClientKey::default(), false),
+            Protection::Path => return (Some(Grant::Local), ClientKey::default(), None),
             Protection::Token => self.key_by_token(routing_id),
             Protection::Curve => parse_z85(user).map(ClientKey),
         };
         let Some(key) = key else {
-            return (None, ClientKey::default(), false);
+            return (None, ClientKey::default(), None);
         };
         let entry = self.allow_list.find(key);
-        let is_account = entry.is_some_and(|entry| entry.is_account);
         (
             entry.map(|entry| Grant::Certificate {
                 role: entry.role,
                 node: entry.node,
             }),
             key,
-            is_account,
+            entry,
         )
     }
 

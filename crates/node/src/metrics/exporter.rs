@@ -1,15 +1,18 @@
 //! Serves the metrics of a role by HTTP, on its own thread.
 //!
 //! The owner, which is the thread that runs the role's core, writes the metrics when they are
-//! requested, and never waits for a client. The HTTP thread serves one connection at a time, each
-//! with a time limit, so that clients cannot exhaust memory or threads. Metrics younger than a
+//! requested, and never waits for a client. The HTTP thread keeps few connections, each with a
+//! time limit, so that clients cannot exhaust memory, threads or descriptors. It answers whichever
+//! request is complete, so silent clients delay no other. Metrics younger than a
 //! second are served again without asking the owner.
 
+use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use wire::{Instant, Role};
 
 use super::text::{Metrics, labels};
@@ -26,6 +29,8 @@ const OWNER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for receiving a request, and for sending the answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const REQUEST_SIZE_MAX: usize = 8 * wire::limit::KIB;
+/// Maximum number of connections with an incomplete request. Beyond it, the oldest is closed.
+const CLIENTS_MAX: usize = 16;
 
 /// Metrics cannot be served.
 #[derive(Debug, thiserror::Error)]
@@ -71,8 +76,9 @@ impl Exporter {
         let Some(address) = address else {
             return Ok(Self { channels: None });
         };
-        let listener =
-            TcpListener::bind(address).map_err(|source| MetricsError::Bind { address, source })?;
+        let listener = TcpListener::bind(address)
+            .and_then(|listener| listener.set_nonblocking(true).map(|()| listener))
+            .map_err(|source| MetricsError::Bind { address, source })?;
         let bound = listener.local_addr().unwrap_or(address);
         tracing::info!("metrics: http://{bound}/metrics");
         let (requests, requested) = channel::to_owner(1, &bell);
@@ -111,20 +117,93 @@ fn serve(
     answers: &Receiver<OwnerMetrics>,
 ) {
     let mut latest = None;
+    let mut clients: VecDeque<Client> = VecDeque::new();
     loop {
-        let page = || {
-            refresh(&mut latest, requests, answers);
-            text(about, latest.as_ref())
-        };
-        match listener.accept() {
-            // Errors are ignored: the client has disconnected.
-            Ok((stream, _)) => drop(answer(stream, page)),
-            Err(error) => {
-                tracing::debug!(%error, "cannot accept a connection for metrics");
-                // The process may be out of descriptors for the moment.
-                std::thread::sleep(Duration::from_millis(100));
+        wait(listener, &clients);
+        clients.extend(accept(listener));
+
+        for mut client in std::mem::take(&mut clients) {
+            // Errors are ignored: the client has disconnected, or has broken a limit.
+            match client.receive() {
+                Ok(Some(request)) => {
+                    let _ = answer(client.stream, &request, || {
+                        refresh(&mut latest, requests, answers);
+                        text(about, latest.as_ref())
+                    });
+                }
+                Ok(None) => clients.push_back(client),
+                Err(_) => {}
             }
         }
+        if clients.len() > CLIENTS_MAX {
+            clients.pop_front();
+        }
+    }
+}
+
+/// Sleeps until there is a new connection or data, or until the oldest client's time is up.
+fn wait(listener: &TcpListener, clients: &VecDeque<Client>) {
+    let mut polled = vec![PollFd::new(listener, PollFlags::IN)];
+    for client in clients {
+        polled.push(PollFd::new(&client.stream, PollFlags::IN));
+    }
+    let timeout = clients
+        .front()
+        .and_then(|oldest| Timespec::try_from(oldest.deadline.since(Clock.now())).ok());
+
+    // After an error, such as a signal, the caller finds nothing to do and waits again.
+    let _ = poll(&mut polled, timeout.as_ref());
+}
+
+fn accept(listener: &TcpListener) -> Option<Client> {
+    match listener.accept() {
+        Ok((stream, _)) => {
+            stream.set_nonblocking(true).ok()?;
+            Some(Client {
+                stream,
+                received: Vec::new(),
+                deadline: Clock.now() + REQUEST_TIMEOUT,
+            })
+        }
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
+        Err(error) => {
+            tracing::debug!(%error, "cannot accept a connection for metrics");
+            // The process may be out of descriptors for the moment.
+            std::thread::sleep(Duration::from_millis(100));
+            None
+        }
+    }
+}
+
+/// A connection whose request is not complete yet.
+struct Client {
+    stream: TcpStream,
+    received: Vec<u8>,
+    deadline: Instant,
+}
+
+impl Client {
+    /// Reads what has arrived. Returns the first line of the request once all of it is there.
+    fn receive(&mut self) -> io::Result<Option<String>> {
+        let mut piece = [0; 1024];
+        while !self.received.windows(4).any(|end| end == b"\r\n\r\n") {
+            let count = match self.stream.read(&mut piece) {
+                Err(error)
+                    if error.kind() == io::ErrorKind::WouldBlock && Clock.now() < self.deadline =>
+                {
+                    return Ok(None);
+                }
+                read => read?,
+            };
+            if count == 0 || self.received.len() + count > REQUEST_SIZE_MAX {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
+            self.received.extend(&piece[..count]);
+        }
+
+        let mut lines = self.received.split(|byte| *byte == b'\r');
+        let line = lines.next().unwrap_or_default();
+        Ok(Some(String::from_utf8_lossy(line).into_owned()))
     }
 }
 
@@ -147,8 +226,7 @@ fn refresh(
 }
 
 /// Answers one request and closes the connection.
-fn answer(mut stream: TcpStream, text: impl FnOnce() -> String) -> io::Result<()> {
-    let request = request(&mut stream)?;
+fn answer(mut stream: TcpStream, request: &str, text: impl FnOnce() -> String) -> io::Result<()> {
     let mut words = request.split(' ');
     let method = words.next().unwrap_or("");
     let path = words.next().unwrap_or("");
@@ -165,35 +243,13 @@ fn answer(mut stream: TcpStream, text: impl FnOnce() -> String) -> io::Result<()
             "Only GET is allowed.\n".to_owned(),
         ),
     };
+    stream.set_nonblocking(false)?;
     stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
     let length = body.len();
     let head = format!(
         "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
     );
     stream.write_all((head + &body).as_bytes())
-}
-
-/// Reads a request, and returns its first line.
-fn request(stream: &mut TcpStream) -> io::Result<String> {
-    let clock = Clock::new();
-    let until = clock.now() + REQUEST_TIMEOUT;
-    let mut bytes = Vec::new();
-    let mut piece = [0; 1024];
-    while !bytes.windows(4).any(|end| end == b"\r\n\r\n") {
-        // A timeout of zero would mean no timeout.
-        let left = until.since(clock.now()).max(Duration::from_millis(1));
-        stream.set_read_timeout(Some(left))?;
-        let count = stream.read(&mut piece)?;
-        if count == 0 || bytes.len() + count > REQUEST_SIZE_MAX || clock.now() >= until {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
-        bytes.extend(&piece[..count]);
-    }
-    let line = bytes
-        .split(|byte| *byte == b'\r')
-        .next()
-        .unwrap_or_default();
-    Ok(String::from_utf8_lossy(line).into_owned())
 }
 
 /// Builds the text: metrics of the process, then those of the owner.
@@ -366,6 +422,23 @@ mod tests {
         assert_eq!(ask(address, &"x".repeat(2 * REQUEST_SIZE_MAX)), "");
         assert!(ask(address, "GET /metrics HTTP/1.1\r\n\r\n").contains("# EOF"));
         drop(silent);
+    }
+
+    #[test]
+    fn a_request_is_answered_while_an_earlier_one_is_incomplete() {
+        let (_exporter, address) = start(&Bell::new().unwrap());
+        let _silent: Vec<TcpStream> = (0..4 * CLIENTS_MAX)
+            .map(|_| TcpStream::connect(address).unwrap())
+            .collect();
+        let mut slow = TcpStream::connect(address).unwrap();
+        slow.write_all(b"GET / HTTP/1.1\r\n").unwrap();
+
+        assert!(ask(address, "GET / HTTP/1.1\r\n\r\n").contains("Use /metrics."));
+
+        slow.write_all(b"\r\n").unwrap();
+        let mut answer = String::new();
+        slow.read_to_string(&mut answer).unwrap();
+        assert!(answer.contains("Use /metrics."), "{answer}");
     }
 
     #[test]

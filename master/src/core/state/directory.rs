@@ -237,10 +237,10 @@ impl AccountDirectory {
                 // Masters admit invitations, so that their holders can join, and people's revoked
                 // keys, so that their holders get an error message.
                 KeyUse::Invitation { .. } if to == Role::Master => {
-                    (NodeId::NIL, Role::Client as u8, u64::MAX)
+                    (NodeId::NIL, Role::Client as u8, marked)
                 }
                 KeyUse::Revoked if to == Role::Master && of_person => {
-                    (NodeId::NIL, Role::Client as u8, u64::MAX)
+                    (NodeId::NIL, Role::Client as u8, marked)
                 }
                 KeyUse::Revoked => (NodeId::NIL, 0, 0),
                 KeyUse::Invitation { .. } => return None,

@@ -1,0 +1,118 @@
+//! Floods of connections, with and without a key, against nodes that may open few files.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread;
+
+use node::{Certificate, Clock, Endpoint, EndpointConfig, PeerClass};
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use wire::query::{GetStatus, Question};
+use wire::record::NodeRecord;
+use wire::{BootNonce, Duration, NodeId, Role};
+
+use super::with_attacker;
+use crate::support::{Dev, Http, SOON, connect};
+
+const FILES_MAX: u64 = 200;
+const FLOOD: usize = 250;
+/// The interval at which ZeroMQ reconnects by default.
+const FLOOD_PAUSE: Duration = Duration::from_millis(100);
+
+fn limit_files(pid: libc::pid_t) {
+    let limit = Rlimit {
+        current: Some(FILES_MAX),
+        maximum: Some(FILES_MAX),
+    };
+    prlimit(Pid::from_raw(pid), Resource::Nofile, limit).expect("the limit can be lowered");
+}
+
+fn open_files(pid: libc::pid_t) -> u64 {
+    let open = fs::read_dir(format!("/proc/{pid}/fd")).expect("it runs");
+    open.count() as u64
+}
+
+/// Opens many connections, and opens them again when they are closed, until the sender of `stop`
+/// is dropped. Half of them send queries, and the others stay silent.
+fn flood(master: &NodeRecord, certificate: Certificate, stop: &Receiver<()>) {
+    let node = NodeId::random();
+    let config = EndpointConfig::new(node, BootNonce(1), certificate);
+    let mut endpoint = Endpoint::open(config).expect("opened");
+    let key = Some(master.public_key);
+    let mut peers = Vec::new();
+    for _ in 0..FLOOD {
+        let peer = endpoint.connect(&master.endpoint, key, Role::Master, PeerClass::Control);
+        peers.push(peer.expect("a socket"));
+    }
+
+    while stop.recv_timeout(FLOOD_PAUSE) == Err(RecvTimeoutError::Timeout) {
+        for peer in peers.iter().step_by(2) {
+            let _ = endpoint.send(*peer, GetStatus.frame(node, 1, 0));
+        }
+        endpoint.wait(Some(Clock::new().now()));
+        endpoint.drain(FLOOD, &mut |_, _, _| {});
+    }
+}
+
+#[test]
+fn the_connections_of_one_account_lock_nobody_out_of_a_master() {
+    let dev = with_attacker();
+    let token = dev.zg_as("mal", &["token", "add", "read"]);
+    let token = client::key::parse(token.expect_success().text().trim()).expect("a key");
+    let nodes = connect(&dev.cluster).nodes().expect("listed");
+    let master = nodes.iter().find(|node| node.role == Role::Master);
+    let master = master.expect("there is one");
+    let pid = dev.pid(&master.name);
+    limit_files(pid);
+
+    let log = dev.cluster.join(format!("{}.log", master.name));
+    thread::scope(|scope| {
+        let (_goes_on, stop) = mpsc::channel();
+        scope.spawn(move || flood(master, Certificate::from_secret(token), &stop));
+        dev.wait_until("the master has too many connections", || {
+            let log = fs::read_to_string(&log).expect("its log");
+            log.contains("more than 100 connections") || open_files(pid) >= FILES_MAX
+        });
+
+        for who in ["ann", "cluster"] {
+            dev.zg_as(who, &["run", "--", "echo", "served"])
+                .expect_success();
+        }
+        assert_eq!(dev.pid(&master.name), pid, "the master was restarted");
+        dev.wait_until("descriptors are free for the disk", || {
+            open_files(pid) < FILES_MAX * 3 / 4
+        });
+    });
+}
+
+#[test]
+fn silent_connections_lock_nobody_out_of_a_gateway_and_are_closed() {
+    let dev = Dev::with_gateway(1);
+    let http = Http::of(&dev);
+    limit_files(Http::process(&dev));
+
+    // This client has authenticated, and keeps its connection.
+    let mut known = TcpStream::connect(&http.address).expect("it listens");
+    let request = format!(
+        "GET /api/v1/caller HTTP/1.1\r\nhost: {}\r\nauthorization: Bearer {}\r\n",
+        http.address, http.token
+    );
+    write!(known, "{request}\r\n").expect("sent");
+    known.peek(&mut [0]).expect("it answers");
+
+    let silent: Vec<TcpStream> = (0..FLOOD)
+        .map(|_| TcpStream::connect(&http.address).expect("it listens"))
+        .collect();
+    assert_eq!(http.get("/api/v1/status").status, 200);
+
+    write!(known, "{request}connection: close\r\n\r\n").expect("sent");
+    let mut answers = String::new();
+    known.read_to_string(&mut answers).expect("it answers");
+    assert_eq!(answers.matches("HTTP/1.1 200").count(), 2, "{answers}");
+
+    for mut stream in silent {
+        stream.set_read_timeout(Some(SOON)).expect("set");
+        assert_eq!(stream.read(&mut [0]).expect("it is closed"), 0);
+    }
+}
