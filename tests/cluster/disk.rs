@@ -80,6 +80,48 @@ fn a_chunk_that_fills_the_disk_fails_alone_and_says_why() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_chunk_that_takes_all_inodes_fails_alone_and_says_why() {
+    let disk = SmallDisk::with_inodes(4_000);
+    let dev = Dev::start_on(&disk);
+
+    let stop = dev.folder().join("stop");
+    let script = format!(
+        "set -e; until test -e {}; do date >new; mv new result; sleep 0.1; done",
+        stop.display()
+    );
+    let neighbour = dev.submit(&["--host-tmp", "--", "sh", "-c", &script]);
+    dev.wait_until("the neighbour runs", || {
+        dev.job(&neighbour)["state"] == "running"
+    });
+
+    // Each of them ignores its errors, and keeps what it has taken.
+    let files = "for n in $(seq 5000); do true >$n; done";
+    let name = "d".repeat(250);
+    let floods = [
+        format!("cd /tmp; {files}"),
+        "mkdir $(seq 5000)".to_owned(),
+        format!("for n in $(seq 20); do mkdir {name}; cd -P {name}; done; {files}"),
+        "for n in $(seq 10); do (for n in $(seq 500); do exec {fd}>$BASHPID.$n; done; rm $BASHPID.*; \
+         sleep 600) & sleep 0.2; done"
+            .to_owned(),
+    ];
+    for flood in floods {
+        let script = format!("exec 2>/dev/null; {flood}; sleep 600");
+        let job = dev.submit(&["--", "bash", "-c", &script]);
+        assert_eq!(dev.wait(&job)["state"], "failed", "{flood}");
+        assert_eq!(dev.chunks(&job)[0]["cause"], "policy", "{flood}");
+
+        let logs = dev.zg(&["job", "logs", &job, "--stderr"]);
+        let logs = logs.expect_success().text();
+        assert!(logs.contains("inodes must stay free"), "{flood}: {logs}");
+    }
+
+    dev.write("stop", "");
+    dev.expect_finished(&neighbour);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn outputs_too_large_for_storage_fail_only_their_own_chunk() {
     let disk = SmallDisk::mount(256);
     let dev = Dev::start_on(&disk);

@@ -123,7 +123,8 @@ pub struct Config {
         rename = "read_timeout_ms"
     )]
     pub read_timeout: Duration,
-    /// With less free disk space, no program starts, and the run that uses the most is killed.
+    /// With less free disk space, no program starts, and the run that uses the most is killed. The
+    /// same holds for inodes: one must stay free for each 16 KiB of this, but at most a quarter.
     #[serde(default = "free_bytes_min")]
     pub free_bytes_min: u64,
     /// The masters to contact first. `ZG_MASTERS` overrides them. Further masters are found

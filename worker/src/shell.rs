@@ -459,9 +459,10 @@ impl Shell {
             Action::Evict {
                 slot,
                 run,
-                bytes,
+                resource,
+                held,
                 is_engine_to_blame,
-            } => self.evict(slot, run, bytes, is_engine_to_blame),
+            } => self.evict(slot, run, resource, held, is_engine_to_blame),
             Action::Clean { slot, run, is_kept } => self.clean(slot, run, is_kept),
             Action::Collect { slot, run: _, take } => self.collect(slot, take),
             Action::StopCollecting { slot, run } => self.runs.slots.at(slot).stop_pack(run),

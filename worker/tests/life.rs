@@ -468,6 +468,21 @@ fn a_failure_on_a_full_disk_counts_only_for_the_run_that_filled_it() {
 }
 
 #[test]
+fn a_run_whose_streams_find_no_room_on_a_disk_that_another_has_filled_runs_again() {
+    for (held, cause) in [(900, "policy"), (10, "interrupted")] {
+        let mut worker = a_worker().with_one_load_balancer().build();
+        worker.assign(1, job(J1), 0, 1);
+        let (_, run) = worker.runs[&(job(J1), 0)];
+        worker.step(Event::FailedOnFullDisk {
+            run,
+            usage: &worker.disk(0, 0, job(J1), &[held]),
+        });
+        worker.ends(job(J1), 0, RunEnd::OutputTooLarge);
+        assert!(next_results(&mut worker).contains(cause), "{held}");
+    }
+}
+
+#[test]
 fn a_start_is_retried_with_growing_pauses_and_then_fails() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.assign(1, job(J1), 0, 1);

@@ -33,6 +33,23 @@ pub fn free_bytes(path: &Path) -> u64 {
     })
 }
 
+/// The inodes of a file system. Each file, directory and link takes one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Inodes {
+    /// Those that users other than root can still take.
+    pub free: u64,
+    pub total: u64,
+}
+
+/// The inodes of the file system of `path`. `None` if their number is unknown or not fixed.
+pub fn inodes(path: &Path) -> Option<Inodes> {
+    let statvfs = rustix::fs::statvfs(path).ok()?;
+    (statvfs.f_files > 0).then_some(Inodes {
+        free: statvfs.f_favail,
+        total: statvfs.f_files,
+    })
+}
+
 /// True for the error of a write that has found no room.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(

@@ -248,9 +248,9 @@ impl SlotLink {
         let _ = self.socket.shutdown(Shutdown::Write);
     }
 
-    /// Disk space on `device` used by deleted files that the run still has open, in bytes.
-    pub fn deleted_open_bytes(&self, device: u64) -> u64 {
-        tree::deleted_open_bytes(self.child_pid().as_raw_pid(), device)
+    /// Disk space on `device` used by each deleted file that the run still has open, in bytes.
+    pub fn deleted_open_sizes(&self, device: u64) -> Vec<u64> {
+        tree::deleted_open_sizes(self.child_pid().as_raw_pid(), device)
     }
 
     /// Returns true if commands are queued until the link is writable. `try_recv` sends them.

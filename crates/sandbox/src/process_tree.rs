@@ -49,13 +49,13 @@ pub(crate) fn descendants(root: pid_t) -> ProcessTree {
     tree
 }
 
-/// Returns the disk space on `device` used by deleted files that descendants of `root` have open,
-/// in bytes. Walking directories does not find these files, and they are freed when the last
+/// Returns the disk space on `device` used by each deleted file that descendants of `root` have
+/// open, in bytes. Walking directories does not find these files, and they are freed when the last
 /// process closes them. Files in a container's overlay count too: they are on the same disk, but
 /// have the device number of the overlay.
-pub(crate) fn deleted_open_bytes(root: pid_t, device: u64) -> u64 {
+pub(crate) fn deleted_open_sizes(root: pid_t, device: u64) -> Vec<u64> {
     let mut seen = BTreeSet::new();
-    let mut held = 0;
+    let mut held = Vec::new();
     for pid in descendants(root).into_keys() {
         // Processes that have ended hold nothing.
         for descriptor in fs::read_dir(format!("/proc/{pid}/fd"))
@@ -70,7 +70,7 @@ pub(crate) fn deleted_open_bytes(root: pid_t, device: u64) -> u64 {
             let is_meant =
                 is_nameless && (file.dev() == device || is_in_overlay(&descriptor.path()));
             if is_meant && seen.insert((file.dev(), file.ino())) {
-                held += file.blocks() * 512;
+                held.push(file.blocks() * 512);
             }
         }
     }
@@ -394,7 +394,7 @@ mod tests {
             .read_line(&mut line)
             .expect("it prints a line");
         assert_eq!(line, "ready\n");
-        assert_eq!(deleted_open_bytes(own_pid(), 0), 1 << 20);
+        assert_eq!(deleted_open_sizes(own_pid(), 0), [1 << 20]);
         drop(child.stdin.take());
         child.wait().expect("it has exited");
     }

@@ -20,8 +20,17 @@ pub struct SmallDisk {
 
 impl SmallDisk {
     pub fn mount(mebibytes: u32) -> SmallDisk {
+        Self::mount_with(format!("size={mebibytes}m"))
+    }
+
+    /// A disk with enough bytes, but few inodes.
+    pub fn with_inodes(inodes: u32) -> SmallDisk {
+        Self::mount_with(format!("size=1g,nr_inodes={inodes}"))
+    }
+
+    fn mount_with(options: String) -> SmallDisk {
         let folder = short_folder();
-        let data = CString::new(format!("size={mebibytes}m")).expect("no NUL");
+        let data = CString::new(options).expect("no NUL");
         mount("tmpfs", folder.path(), "tmpfs", MountFlags::empty(), &*data).expect("we are root");
         SmallDisk { folder }
     }

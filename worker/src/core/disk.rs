@@ -1,17 +1,17 @@
 //! Decides which run ends when the disk is almost full, and who is to blame.
 //!
-//! A run is ended only for its own bytes: they have to be a good part of the space that must stay
-//! free. Outputs that wait for storage are the engine's bytes, and a run that ends because of them
-//! runs again without using a retry.
+//! A run is ended only for its own files: they have to take a good part of the bytes, or of the
+//! inodes, that must stay free. Outputs that wait for storage are the engine's files, and a run
+//! that ends because of them runs again without using a retry.
 
 use super::Worker;
 use super::event::{Action, DiskUsage, Disturbance};
 use super::slots::StopReason;
 
 impl DiskUsage {
-    /// Minimum disk usage of a run that is blamed, in bytes.
-    fn run_bytes_min(&self) -> u64 {
-        self.free_bytes_min / 4
+    /// Minimum disk usage of a run that is blamed.
+    fn run_min(&self) -> u64 {
+        self.free_min / 4
     }
 }
 
@@ -27,17 +27,14 @@ impl Worker {
     /// Kills the run that uses the most space, without a SIGTERM, so that it cannot fill the disk
     /// further. No other run is killed until the files of that one are deleted.
     pub(super) fn on_disk_measured(&mut self, usage: &DiskUsage, actions: &mut Vec<Action>) {
-        if usage.free_bytes >= usage.free_bytes_min
-            || self.slots.runs().any(|(_, held)| held.is_evicted)
-        {
+        if usage.free >= usage.free_min || self.slots.runs().any(|(_, held)| held.is_evicted) {
             return;
         }
 
         // If there would be room without the outbox, a run is ended only to keep the disk from
         // filling up completely.
-        let is_engine_to_blame =
-            usage.free_bytes.saturating_add(usage.outbox_bytes) >= usage.free_bytes_min;
-        if is_engine_to_blame && usage.free_bytes >= usage.run_bytes_min() {
+        let is_engine_to_blame = usage.free.saturating_add(usage.outbox) >= usage.free_min;
+        if is_engine_to_blame && usage.free >= usage.run_min() {
             return;
         }
 
@@ -45,11 +42,8 @@ impl Worker {
             .slots
             .runs()
             .filter(|(_, held)| held.result.is_none() && held.retry.is_none());
-        let sizes =
-            running.filter_map(|(slot, held)| Some((*usage.run_bytes.get(&held.run)?, slot)));
-        let Some((bytes, slot)) = sizes
-            .max()
-            .filter(|(bytes, _)| *bytes >= usage.run_bytes_min())
+        let sizes = running.filter_map(|(slot, held)| Some((*usage.runs.get(&held.run)?, slot)));
+        let Some((amount, slot)) = sizes.max().filter(|(amount, _)| *amount >= usage.run_min())
         else {
             return;
         };
@@ -67,15 +61,16 @@ impl Worker {
         actions.push(Action::Evict {
             slot,
             run,
-            bytes,
+            resource: usage.resource,
+            held: amount,
             is_engine_to_blame,
         });
     }
 
     /// Excuses a run whose program has failed on a full disk, unless it has filled the disk itself.
     pub(super) fn on_failed_on_full_disk(&mut self, run: u64, usage: &DiskUsage) {
-        let bytes = usage.run_bytes.get(&run).copied().unwrap_or(0);
-        if bytes < usage.run_bytes_min() || usage.outbox_bytes >= usage.free_bytes_min {
+        let amount = usage.runs.get(&run).copied().unwrap_or(0);
+        if amount < usage.run_min() || usage.outbox >= usage.free_min {
             self.slots
                 .disturb(Disturbance::Temporary, |held| held.run == run);
         }

@@ -35,16 +35,24 @@ pub enum StartTrouble {
     SlotNotReady,
 }
 
-/// What fills the worker's disk. All sizes are in bytes.
+/// What a disk can run out of.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskResource {
+    Bytes,
+    Inodes,
+}
+
+/// What fills the worker's disk. All amounts are in units of `resource`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DiskUsage {
-    pub free_bytes: u64,
-    /// The space that must stay free.
-    pub free_bytes_min: u64,
+    pub resource: DiskResource,
+    pub free: u64,
+    /// The amount that must stay free.
+    pub free_min: u64,
     /// Outputs that wait for storage.
-    pub outbox_bytes: u64,
+    pub outbox: u64,
     /// The files of each run whose program has not ended.
-    pub run_bytes: BTreeMap<u64, u64>,
+    pub runs: BTreeMap<u64, u64>,
 }
 
 /// Why a run did not get what it needs. If both apply, the later one counts.
@@ -291,7 +299,8 @@ pub enum Event<'a> {
     DiskMeasured {
         usage: &'a DiskUsage,
     },
-    /// The program of this run has failed while writes to the disk were failing. `Exited` follows.
+    /// The program of this run has failed, and writes to the disk failed while it ran. `usage` is
+    /// of that time. `Exited` follows.
     FailedOnFullDisk {
         run: u64,
         usage: &'a DiskUsage,
@@ -450,8 +459,9 @@ pub enum Action {
     Evict {
         slot: SlotIndex,
         run: u64,
-        /// Disk space that the run uses.
-        bytes: u64,
+        resource: DiskResource,
+        /// How much of it the run uses.
+        held: u64,
         /// True if there would be room without the outputs that wait for storage.
         is_engine_to_blame: bool,
     },

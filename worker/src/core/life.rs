@@ -611,7 +611,9 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
         StopReason::OutOfMemory => Cause::Oom,
         StopReason::Canceled => Cause::Canceled,
         StopReason::No => match end {
-            RunEnd::OutOfMemory if run.disturbance == Some(Disturbance::Temporary) => {
+            RunEnd::OutOfMemory | RunEnd::OutputTooLarge
+                if run.disturbance == Some(Disturbance::Temporary) =>
+            {
                 Cause::Interrupted
             }
             RunEnd::OutOfMemory => Cause::Oom,

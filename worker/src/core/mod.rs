@@ -43,8 +43,8 @@ use wire::{
 };
 
 pub use event::{
-    Action, DiskUsage, Disturbance, Event, JobDetails, KeyedRun, Parcel, Refusal, RunEnd,
-    SlotIndex, StartTrouble, Take, Usage,
+    Action, DiskResource, DiskUsage, Disturbance, Event, JobDetails, KeyedRun, Parcel, Refusal,
+    RunEnd, SlotIndex, StartTrouble, Take, Usage,
 };
 pub use settings::{
     COLLECT_TIME_MAX, CoreConfig, DEFAULT_MEMORY, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_RANGES_MAX,

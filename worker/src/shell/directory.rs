@@ -25,6 +25,7 @@
 //! Only the identity, the cache, the volumes and the outputs of interrupted runs survive a restart.
 //! Everything else is deleted at the next start.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
@@ -37,10 +38,12 @@ use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, lgetxattr, lremovexattr, openat2,
     statat,
 };
+use rustix::io::Errno;
 use sandbox::directory_state::{DEFAULT_ACL, DirState, directory_state};
 use wire::{JobId, OutputStream};
 
 use super::sweep::Sweeper;
+use crate::core::DiskResource;
 
 /// The subdirectories that are emptied at each start.
 const CLEARED: [&str; 8] = [
@@ -172,9 +175,9 @@ impl Directory {
         })
     }
 
-    /// Disk space of the outputs that are not confirmed yet, in bytes.
-    pub(super) fn held_by_outbox(&self) -> u64 {
-        held_by_tree(&self.root.join("outbox"))
+    /// What the outputs that are not confirmed yet take of the disk.
+    pub(super) fn held_by_outbox(&self) -> Held {
+        held_by_tree(&self.root.join("outbox"), HELD_ENTRIES_MAX)
     }
 
     /// A file with outputs of a run. `part` is `pack`, `stdout` or `stderr`.
@@ -208,38 +211,66 @@ pub(super) const WORK_PLACE: &[u8] = b"zg/work";
 
 /// Maximum number of directory entries visited to estimate the size of a tree. A tree with more is
 /// large anyway.
-const HELD_ENTRIES_MAX: usize = 100_000;
+pub(super) const HELD_ENTRIES_MAX: u64 = 100_000;
 
-/// Estimates the disk space of a directory tree, in bytes. The size of a file is divided among its
-/// hard links.
-pub(super) fn held_by_tree(path: &Path) -> u64 {
+/// What some files take of the disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Held {
+    pub(crate) bytes: u64,
+    pub(crate) inodes: u64,
+}
+
+impl Held {
+    pub(super) fn of(self, resource: DiskResource) -> u64 {
+        match resource {
+            DiskResource::Bytes => self.bytes,
+            DiskResource::Inodes => self.inodes,
+        }
+    }
+}
+
+/// Estimates what a directory tree takes of the disk. The size of a file is divided among its hard
+/// links. A tree that is too large or too deep to be visited counts as `entries_max` inodes.
+pub(super) fn held_by_tree(path: &Path, entries_max: u64) -> Held {
+    let mut held = Held::default();
     let Ok(root) = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()) else {
-        return 0;
+        return held;
     };
 
-    let mut held = 0;
     let mut waiting = vec![PathBuf::from(".")];
+    let mut linked = BTreeSet::new();
     let mut seen = 0;
     while let Some(path) = waiting.pop() {
         // A running program may replace a directory with a link. Unreadable and vanished
         // directories count as empty.
         let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
         let resolve = ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
-        let Ok(directory) = openat2(&root, &path, flags, Mode::empty(), resolve) else {
-            continue;
+        let directory = match openat2(&root, &path, flags, Mode::empty(), resolve) {
+            Ok(directory) => directory,
+            Err(Errno::NAMETOOLONG) => {
+                held.inodes = held.inodes.max(entries_max);
+                continue;
+            }
+            Err(_) => continue,
         };
+
         for entry in Dir::read_from(&directory).into_iter().flatten().flatten() {
+            let name = OsStr::from_bytes(entry.file_name().to_bytes());
+            if name == "." || name == ".." {
+                continue;
+            }
             seen += 1;
-            if seen > HELD_ENTRIES_MAX {
+            if seen > entries_max {
+                held.inodes = held.inodes.max(entries_max);
                 return held;
             }
 
-            let name = OsStr::from_bytes(entry.file_name().to_bytes());
-            let found = statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW)
-                .ok()
-                .filter(|_| name != "." && name != "..");
-            let Some(found) = found else { continue };
-            held += (i128::from(found.st_blocks) * 512 / i128::from(found.st_nlink).max(1)) as u64;
+            let Ok(found) = statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW) else {
+                continue;
+            };
+            held.bytes +=
+                (i128::from(found.st_blocks) * 512 / i128::from(found.st_nlink).max(1)) as u64;
+            held.inodes += u64::from(found.st_nlink == 1 || linked.insert(found.st_ino));
             if FileType::from_raw_mode(found.st_mode).is_dir() {
                 waiting.push(path.join(name));
             }
@@ -305,15 +336,38 @@ mod tests {
     fn the_size_of_a_tree_is_its_disk_space() {
         let dir = tempfile::tempdir().expect("a directory");
         fs::create_dir_all(dir.path().join("a/b")).expect("created");
-        let empty = held_by_tree(dir.path());
+        let empty = held_by_tree(dir.path(), 100).bytes;
         fs::write(dir.path().join("a/b/f"), vec![1; 1 << 20]).expect("written");
         // A sparse file has a length but uses no disk space.
         fs::File::create(dir.path().join("sparse"))
             .and_then(|file| file.set_len(1 << 30))
             .expect("created");
         std::os::unix::fs::symlink("/", dir.path().join("link")).expect("created");
-        let held = held_by_tree(dir.path()) - empty;
+        let held = held_by_tree(dir.path(), 100).bytes - empty;
         assert!((1 << 20..2 << 20).contains(&held), "{held}");
-        assert_eq!(held_by_tree(&dir.path().join("nowhere")), 0);
+        assert_eq!(
+            held_by_tree(&dir.path().join("nowhere"), 100),
+            Held::default()
+        );
+    }
+
+    #[test]
+    fn a_tree_cannot_hide_its_inodes_by_its_size_or_depth() {
+        let dir = tempfile::tempdir().expect("a directory");
+        fs::create_dir_all(dir.path().join("a/b")).expect("created");
+        fs::write(dir.path().join("a/b/f"), "").expect("written");
+        fs::hard_link(dir.path().join("a/b/f"), dir.path().join("same")).expect("linked");
+        assert_eq!(held_by_tree(dir.path(), 100).inodes, 3);
+        assert_eq!(held_by_tree(dir.path(), 2).inodes, 2);
+
+        let name = "d".repeat(250);
+        let mut parent =
+            rustix::fs::open(dir.path(), OFlags::DIRECTORY, Mode::empty()).expect("opened");
+        for _ in 0..20 {
+            rustix::fs::mkdirat(&parent, &name, Mode::RWXU).expect("created");
+            parent = rustix::fs::openat(&parent, &name, OFlags::DIRECTORY, Mode::empty())
+                .expect("opened");
+        }
+        assert!(held_by_tree(dir.path(), 100).inodes >= 100);
     }
 }

@@ -1,5 +1,5 @@
-//! Monitors free disk space, so that the run that uses the most can be killed before the disk is
-//! full.
+//! Monitors the free bytes and inodes of the disk, so that the run that uses the most can be killed
+//! before the disk is full.
 //!
 //! A program may write any number of files anywhere, and `RLIMIT_FSIZE` would also limit its files
 //! on other disks. Therefore free space is measured, more often the less there is. One measurement
@@ -7,22 +7,71 @@
 
 use std::path::PathBuf;
 
-use node::disk::free_bytes;
+use node::disk::{free_bytes, inodes};
 use wire::{Duration, Instant};
 
 use super::{Shell, ShellError};
-use crate::core::{DiskUsage, Event, SlotIndex};
+use crate::core::{DiskResource, DiskUsage, Event, SlotIndex};
 
-/// Assumed maximum write rate of all programs, in bytes per second.
-const FILL_RATE: u64 = 2 << 30;
+const RESOURCES: [DiskResource; 2] = [DiskResource::Bytes, DiskResource::Inodes];
+/// One inode must stay free for this many bytes that must. It is the default ratio of ext4.
+const BYTES_PER_INODE: u64 = 16 << 10;
 const INTERVAL_MIN: Duration = Duration::from_millis(20);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
+/// The last measurement of one resource, in its units.
+#[derive(Clone, Copy, Debug)]
+struct Gauge {
+    free: u64,
+    /// The amount that must stay free.
+    free_min: u64,
+    /// With less, writes are likely to fail.
+    full_below: u64,
+    /// The most that all programs are assumed to take in a second.
+    fill_rate: u64,
+}
+
+impl Gauge {
+    fn of_bytes(free: u64, free_min: u64) -> Self {
+        Self {
+            free,
+            free_min,
+            full_below: 1 << 20,
+            fill_rate: 2 << 30,
+        }
+    }
+
+    fn of_inodes(free: u64, free_min: u64) -> Self {
+        Self {
+            free,
+            free_min,
+            full_below: 16,
+            fill_rate: 500_000,
+        }
+    }
+
+    fn is_low(&self) -> bool {
+        self.free < self.free_min
+    }
+
+    fn is_full(&self) -> bool {
+        self.free < self.full_below
+    }
+
+    /// Time until it could be low.
+    fn time_to_fill(&self) -> Duration {
+        let millis = self.free.saturating_sub(self.free_min) / (self.fill_rate / 1000);
+        Duration::from_millis(millis).clamp(INTERVAL_MIN, INTERVAL_MAX)
+    }
+}
+
 pub(super) struct DiskMonitor {
     root: PathBuf,
-    free_bytes_min: u64,
-    /// Free bytes at the last measurement.
-    free_bytes: u64,
+    bytes: Gauge,
+    inodes: Gauge,
+    /// What filled the disk when it was last full. The cause may be gone when a program that it
+    /// has harmed ends.
+    last_full: Option<DiskUsage>,
     /// Time of the next measurement.
     pub(super) due: Instant,
 }
@@ -31,33 +80,52 @@ impl DiskMonitor {
     pub(super) fn new(root: PathBuf, free_bytes_min: u64) -> Self {
         Self {
             root,
-            free_bytes_min,
-            free_bytes: u64::MAX,
+            bytes: Gauge::of_bytes(u64::MAX, free_bytes_min),
+            inodes: Gauge::of_inodes(u64::MAX, 0),
+            last_full: None,
             due: Instant::default(),
         }
     }
 
     pub(super) fn is_low(&self) -> bool {
-        self.free_bytes < self.free_bytes_min
+        self.bytes.is_low() || self.inodes.is_low()
     }
 
-    /// True if writes are likely to fail.
-    pub(super) fn is_full(&self) -> bool {
-        self.free_bytes < 1 << 20
+    /// What filled the disk, if it was full while this run's program ran.
+    pub(super) fn usage_when_full(&self, run: u64) -> Option<DiskUsage> {
+        let usage = self.last_full.as_ref()?;
+        usage.runs.contains_key(&run).then(|| usage.clone())
+    }
+
+    fn gauge(&self, resource: DiskResource) -> Gauge {
+        match resource {
+            DiskResource::Bytes => self.bytes,
+            DiskResource::Inodes => self.inodes,
+        }
     }
 
     fn measure(&mut self, now: Instant) {
-        self.free_bytes = free_bytes(&self.root);
-        self.due = now + time_to_fill(self.free_bytes.saturating_sub(self.free_bytes_min));
+        self.bytes.free = free_bytes(&self.root);
+        if let Some(inodes) = inodes(&self.root) {
+            // A disk with few inodes must still be able to run programs.
+            let free_min = (self.bytes.free_min / BYTES_PER_INODE).min(inodes.total / 4);
+            self.inodes = Gauge::of_inodes(inodes.free, free_min);
+        }
+        self.due = now + self.bytes.time_to_fill().min(self.inodes.time_to_fill());
     }
 }
 
 impl Shell {
-    /// Measures the free disk space, and reports to the core what fills the disk if there is too
-    /// little.
+    /// Measures the free bytes and inodes, and reports to the core what fills the disk if there are
+    /// too few.
     pub(super) fn check_disk(&mut self) -> Result<(), ShellError> {
         let was_low = self.disk.is_low();
         self.disk.measure(self.now);
+        for resource in RESOURCES {
+            if self.disk.gauge(resource).is_full() {
+                self.disk.last_full = Some(self.disk_usage(resource));
+            }
+        }
 
         // The cache gives way before anything is killed.
         let mut may_shrink = true;
@@ -73,47 +141,69 @@ impl Shell {
 
         let is_low = self.disk.is_low();
         if is_low != was_low {
-            let free = self.disk.free_bytes;
-            let free_bytes_min = self.disk.free_bytes_min;
-            if is_low {
-                tracing::error!(
-                    free,
-                    free_bytes_min,
-                    "the disk is almost full: no program starts until space is free"
-                );
-            } else {
-                tracing::info!(free, free_bytes_min, "the disk has enough free space again");
-            }
+            self.log_disk_state();
             self.step(Event::DiskLow { is_low })?;
         }
 
-        if is_low && !self.sweeper.is_busy() {
-            self.step(Event::DiskMeasured {
-                usage: &self.disk_usage(),
-            })?;
+        for resource in RESOURCES {
+            if self.disk.gauge(resource).is_low() && !self.sweeper.is_busy() {
+                self.step(Event::DiskMeasured {
+                    usage: &self.disk_usage(resource),
+                })?;
+            }
         }
         Ok(())
     }
 
-    pub(super) fn disk_usage(&self) -> DiskUsage {
-        DiskUsage {
-            free_bytes: self.disk.free_bytes,
-            free_bytes_min: self.disk.free_bytes_min,
-            outbox_bytes: self.directory.held_by_outbox(),
-            run_bytes: self.runs.slots.run_bytes(),
+    fn log_disk_state(&self) {
+        let DiskMonitor { bytes, inodes, .. } = &self.disk;
+        if inodes.is_low() {
+            tracing::error!(
+                free = inodes.free,
+                free_inodes_min = inodes.free_min,
+                "the disk has almost no inodes left: no program starts until files are deleted"
+            );
+        } else if bytes.is_low() {
+            tracing::error!(
+                free = bytes.free,
+                free_bytes_min = bytes.free_min,
+                "the disk is almost full: no program starts until space is free"
+            );
+        } else {
+            tracing::info!(
+                free = bytes.free,
+                free_bytes_min = bytes.free_min,
+                "the disk has enough free space again"
+            );
         }
     }
 
-    /// Kills a run that uses `bytes` of the disk, and notes the reason for its standard error.
+    fn disk_usage(&self, resource: DiskResource) -> DiskUsage {
+        let Gauge { free, free_min, .. } = self.disk.gauge(resource);
+        let runs = self.runs.slots.held_by_runs().into_iter();
+        DiskUsage {
+            resource,
+            free,
+            free_min,
+            outbox: self.directory.held_by_outbox().of(resource),
+            runs: runs.map(|(run, held)| (run, held.of(resource))).collect(),
+        }
+    }
+
+    /// Kills a run that uses `held` of a resource, and notes the reason for its standard error.
     pub(super) fn evict(
         &mut self,
         slot: SlotIndex,
         run: u64,
-        bytes: u64,
+        resource: DiskResource,
+        held: u64,
         is_engine_to_blame: bool,
     ) {
-        let [held, free, least] =
-            [bytes, self.disk.free_bytes, self.disk.free_bytes_min].map(mebibytes);
+        let Gauge { free, free_min, .. } = self.disk.gauge(resource);
+        let [held, free, least] = [held, free, free_min].map(|amount| match resource {
+            DiskResource::Bytes => mebibytes(amount),
+            DiskResource::Inodes => format!("{amount} inodes"),
+        });
         let why = if is_engine_to_blame {
             "this run was stopped because outputs that wait for storage fill the disk of its worker"
                 .to_owned()
@@ -131,12 +221,6 @@ impl Shell {
     }
 }
 
-/// Time until these free bytes could be used up.
-fn time_to_fill(bytes: u64) -> Duration {
-    let millis = bytes / (FILL_RATE / 1000);
-    Duration::from_millis(millis).clamp(INTERVAL_MIN, INTERVAL_MAX)
-}
-
 /// Formats a size for people: `12.5 MiB`.
 pub(super) fn mebibytes(bytes: u64) -> String {
     let tenths = bytes / ((1 << 20) / 10);
@@ -149,8 +233,13 @@ mod tests {
 
     #[test]
     fn free_space_is_measured_more_often_the_less_there_is() {
-        let millis = [0, 1 << 20, 1 << 30, 1 << 40].map(|bytes| time_to_fill(bytes).as_millis());
+        let millis = [0, 1 << 20, 1 << 30, 1 << 40]
+            .map(|bytes| Gauge::of_bytes(bytes, 0).time_to_fill().as_millis());
         assert_eq!(millis, [20, 20, 500, 1000]);
+
+        let millis = [0, 58_000, 1 << 30]
+            .map(|free| Gauge::of_inodes(free, 8_000).time_to_fill().as_millis());
+        assert_eq!(millis, [20, 100, 1000]);
     }
 
     #[test]

@@ -18,8 +18,8 @@ use wire::{
     WorkerRequest,
 };
 use worker::core::{
-    Action, CoreConfig, DiskUsage, Event, LeftRun, Parcel, RunEnd, ServerAddress, StartTrouble,
-    Usage, Worker,
+    Action, CoreConfig, DiskResource, DiskUsage, Event, LeftRun, Parcel, RunEnd, ServerAddress,
+    StartTrouble, Usage, Worker,
 };
 
 pub const ME: NodeId = NodeId([0xee; 16]);
@@ -441,15 +441,16 @@ impl Scenario {
     /// Describes a disk on which 100 bytes must stay free. `held` has the bytes of chunks 0, 1, …
     /// of the job.
     pub fn disk(&self, free_bytes: u64, outbox_bytes: u64, job: JobId, held: &[u64]) -> DiskUsage {
-        let run_bytes = (0..)
+        let runs = (0..)
             .zip(held)
             .map(|(chunk, bytes)| (self.runs[&(job, chunk)].1, *bytes))
             .collect();
         DiskUsage {
-            free_bytes,
-            free_bytes_min: 100,
-            outbox_bytes,
-            run_bytes,
+            resource: DiskResource::Bytes,
+            free: free_bytes,
+            free_min: 100,
+            outbox: outbox_bytes,
+            runs,
         }
     }
 

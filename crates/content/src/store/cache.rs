@@ -156,6 +156,11 @@ impl Store {
                 }
             }
         }
+
+        // Up to 65,792 empty directories would keep their inodes. This fails for those in use.
+        for directory in self.layout.of(file).0.iter().rev() {
+            let _ = fs::remove_dir(directory);
+        }
         Ok(freed)
     }
 }

@@ -399,6 +399,8 @@ fn an_evicted_file_frees_its_disk_space_and_can_be_fetched_again() {
         assert_eq!(store.evict(remote.file).expect("evicted"), 0);
     }
     assert!(store.list().is_empty() && store.usage().expect("listed").is_empty());
+    let directories = fs::read_dir(store.layout.files()).expect("listed");
+    assert_eq!(directories.count(), 0, "their inodes are free too");
     assert_eq!(lazy.in_cache(&store).state(0), BlockState::Absent);
     assert!(whole.is_read_right(&whole.complete(&store).expect("complete again")));
 }

@@ -8,7 +8,7 @@ use wire::{ClientKey, Instant, Kind, MasterAddress, NodeId, PeerId, Role, WallTi
 use worker::core::{
     Action, CoreConfig, Disturbance, Event, Parcel, RunEnd, ServerAddress, Usage, Worker,
 };
-use worker::core::{DiskUsage, StartTrouble};
+use worker::core::{DiskResource, DiskUsage, StartTrouble};
 
 use crate::{assert_valid, for_each_plan};
 
@@ -150,10 +150,11 @@ fn disturb(worker: &mut Worker, plan: &mut Plan<'_>, now: Instant, actions: &mut
         ),
         1 => {
             let usage = DiskUsage {
-                free_bytes: plan.number(),
-                free_bytes_min: plan.number(),
-                outbox_bytes: plan.number(),
-                run_bytes: [(u64::from(plan.byte() % 8), plan.number())].into(),
+                resource: DiskResource::Bytes,
+                free: plan.number(),
+                free_min: plan.number(),
+                outbox: plan.number(),
+                runs: [(u64::from(plan.byte() % 8), plan.number())].into(),
             };
             worker.step(Event::DiskMeasured { usage: &usage }, now, actions);
         }

@@ -35,7 +35,7 @@ use crate::listing::Listing;
 use crate::mount::{
     AWAITED_SIZE_MAX, Content, InputKind, InputTree, Mount, PublishedInput, TreeBytes,
 };
-use crate::shell::directory::{Directory, held_by_tree};
+use crate::shell::directory::{Directory, HELD_ENTRIES_MAX, held_by_tree};
 use crate::shell::disk::mebibytes;
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::images::Images;
@@ -513,7 +513,7 @@ impl Stager {
         self.context
             .software
             .give_way(|path| drop(remove_tree(path)));
-        let held = held_by_tree(directory.root());
+        let held = held_by_tree(directory.root(), HELD_ENTRIES_MAX).bytes;
         let room = free_bytes(directory.root())
             .saturating_add(held)
             .saturating_sub(*free_bytes_min);

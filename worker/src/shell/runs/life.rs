@@ -478,11 +478,8 @@ impl Shell {
         if end != RunEnd::Code(0) {
             // The run may have failed because it filled the disk.
             self.check_disk()?;
-            if self.disk.is_full() {
-                self.step(Event::FailedOnFullDisk {
-                    run,
-                    usage: &self.disk_usage(),
-                })?;
+            if let Some(usage) = self.disk.usage_when_full(run) {
+                self.step(Event::FailedOnFullDisk { run, usage: &usage })?;
             }
         }
         self.exited(run, end, usage)

@@ -19,7 +19,7 @@ use wire::{Hash, WallTime};
 use super::container::{self, CONTAINER};
 use super::current_run::CurrentRun;
 use super::images::UnpackedImage;
-use crate::shell::directory::{held_by_tree, make_empty, make_empty_now, restore_mode};
+use crate::shell::directory::{Held, held_by_tree, make_empty, make_empty_now, restore_mode};
 use crate::shell::outputs::left::RunRecord;
 use crate::shell::outputs::outbox::READ_SIZE_MAX;
 use crate::shell::sweep::Sweeper;
@@ -125,8 +125,8 @@ impl Slot {
         }
     }
 
-    /// Disk space that the run uses, in bytes.
-    pub(super) fn held_bytes(&self) -> u64 {
+    /// What the run takes of the disk. Visits up to `entries_max` directory entries.
+    pub(super) fn held(&self, entries_max: u64) -> Held {
         let device = fs::symlink_metadata(&self.path)
             .ok()
             .map(|directory| directory.dev());
@@ -134,8 +134,13 @@ impl Slot {
             .link
             .as_ref()
             .zip(device)
-            .map_or(0, |(link, device)| link.deleted_open_bytes(device));
-        held_by_tree(&self.path) + deleted
+            .map_or(Vec::new(), |(link, device)| link.deleted_open_sizes(device));
+
+        let named = held_by_tree(&self.path, entries_max);
+        Held {
+            bytes: named.bytes + deleted.iter().sum::<u64>(),
+            inodes: named.inodes + deleted.len() as u64,
+        }
     }
 
     /// Opens the port of a reserved container on this address of the machine.

@@ -26,7 +26,7 @@ use super::current_run::CurrentRun;
 use super::slot::Slot;
 use crate::core::SlotIndex;
 use crate::lock;
-use crate::shell::directory::Directory;
+use crate::shell::directory::{Directory, HELD_ENTRIES_MAX, Held};
 use crate::shell::sweep::Sweeper;
 
 /// Number of times in a row that a slot process may die before it is ready. After that the worker
@@ -320,19 +320,28 @@ impl SlotPool {
         loads
     }
 
-    /// Disk space in bytes that each run uses, unless its program has ended.
-    pub(crate) fn run_bytes(&self) -> BTreeMap<u64, u64> {
-        let mut bytes = BTreeMap::new();
+    /// What each run takes of the disk, unless its program has ended.
+    pub(crate) fn held_by_runs(&self) -> BTreeMap<u64, Held> {
+        let mut held = BTreeMap::new();
+        let mut large = Vec::new();
         for slot in self.slots.values() {
-            if let Some(current) = slot
-                .current
-                .as_ref()
-                .filter(|current| current.take.is_none())
-            {
-                bytes.insert(current.run.id, slot.held_bytes());
+            let Some(current) = slot.current.as_ref().filter(|it| it.take.is_none()) else {
+                continue;
+            };
+            let estimate = slot.held(HELD_ENTRIES_MAX);
+            held.insert(current.run.id, estimate);
+            if estimate.inodes >= HELD_ENTRIES_MAX {
+                large.push((current.run.id, slot));
             }
         }
-        bytes
+
+        // Counting further takes long, so it is done only to find out which run is the largest.
+        if large.len() > 1 {
+            for (run, slot) in large {
+                held.insert(run, slot.held(5 * HELD_ENTRIES_MAX));
+            }
+        }
+        held
     }
 
     /// Prepares the slot for a run: cleans its directories and starts its process. Returns false if
