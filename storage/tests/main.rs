@@ -6,6 +6,7 @@ mod readers;
 mod reads;
 mod reconcile;
 mod registration;
+mod room;
 mod scenario;
 mod shell_exhaustion;
 mod shell_seed_peer;

@@ -26,7 +26,7 @@ fn read() -> Vec<u8> {
     .frame(CLIENT, &[])
 }
 
-/// Delivers the masters' answer to the query with this request number.
+/// Delivers the answer to the query with this request number, as a master of 0.1.0 sends it.
 fn answer(node: &mut Scenario, request: u64, are_allowed: &[bool]) -> Vec<String> {
     let fixed = Answer {
         request,

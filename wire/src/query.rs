@@ -3,6 +3,8 @@
 //! The table at the end of this file lists them all. An answer contains only what the sender may
 //! see.
 
+use std::collections::BTreeMap;
+
 use crate::allocator::{AllocatorRecord, WorkerDemand};
 use crate::health::MasterHealth;
 use crate::job::Input;
@@ -250,6 +252,35 @@ pub struct CheckReadable {
     /// The files to read. The nil uuid stands for storing a file.
     #[bilrost(tag(2), encoding(packed))]
     pub files: Vec<FileId>,
+}
+
+/// The answer to `CheckReadable`.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct KeyRights {
+    /// One for each file of the query, in order.
+    #[bilrost(tag(1), encoding(packed))]
+    pub are_allowed: Vec<bool>,
+    /// Set if the query asks about storing, and the key's account has the limit `stored`. Masters
+    /// of 0.1.0 never set it.
+    #[bilrost(2)]
+    pub room: Option<AccountRoom>,
+}
+
+/// What an account may store.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct AccountRoom {
+    #[bilrost(1)]
+    pub account: AccountId,
+    /// Bytes.
+    #[bilrost(2)]
+    pub limit: u64,
+    /// Bytes of its recorded files.
+    #[bilrost(3)]
+    pub used: u64,
+    /// The files of the query that it has recorded, even if it has deleted them since, with their
+    /// lengths.
+    #[bilrost(4)]
+    pub recorded: BTreeMap<FileId, u64>,
 }
 
 /// For workers: checks which files the trees among a job's inputs may show.
@@ -548,7 +579,7 @@ questions! {
     11 ListFiles "files" -> [FileRecord];
     12 GetFile "file" -> FileRecord;
     13 ListFileUsers "file users" -> [JobRecord];
-    14 CheckReadable "readable" -> FileVerdicts;
+    14 CheckReadable "readable" -> KeyRights;
     15 CheckShown "shown" -> FileVerdicts;
     16 ListNodes "nodes" -> [NodeRecord];
     17 ListInputCounts "inputs" -> [NodeInputs];

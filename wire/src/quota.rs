@@ -29,6 +29,33 @@ impl LimitKind {
     }
 }
 
+/// The reason for refusing a request that needs `more` of a limit `max`, of which `used` is used.
+pub fn limit_refusal(
+    account: AccountId,
+    kind: LimitKind,
+    max: u64,
+    used: u64,
+    more: u64,
+) -> String {
+    let remedy = if kind == LimitKind::Jobs {
+        "wait for jobs to end, cancel some"
+    } else {
+        "delete jobs or files (zg job remove, zg file remove)"
+    };
+    let needs = if more > 0 {
+        format!(" and needs {} more", kind.text(more))
+    } else {
+        String::new()
+    };
+
+    let max = kind.text(max);
+    let used = kind.text(used);
+    format!(
+        "the limit '{kind}' of {account} is {max}, and it uses {used}{needs}: {remedy}, or ask an operator (zg user \
+         limit)"
+    )
+}
+
 /// A limit that an operator has set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct LimitSetting {

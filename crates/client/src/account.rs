@@ -12,6 +12,7 @@ use node::settings::file::masters_line;
 use node::{Certificate, Invitation};
 use wire::change::{AccessChange, NamedUser, NewInvitation, NewToken, Sharing};
 use wire::query::{FindTokenOwner, GetOwnAccount, ListAccounts, ListEvents};
+use wire::quota::LimitKind;
 use wire::quota::QuotaChange;
 use wire::record::{AccountRecord, EventRecord};
 use wire::secret::NewSecret;
@@ -240,6 +241,13 @@ impl Connection {
     /// The account of this client.
     pub fn own_account(&mut self) -> Result<AccountId, ClientError> {
         Ok(self.ask(&GetOwnAccount)?.account)
+    }
+
+    /// The limit of this client's account on stored bytes, if it has one.
+    pub fn own_stored_max(&mut self) -> Result<Option<u64>, ClientError> {
+        let uses = self.ask(&GetOwnAccount)?.uses;
+        let stored = uses.iter().find(|it| it.kind == LimitKind::Stored);
+        Ok(stored.and_then(|stored| stored.limit))
     }
 }
 

@@ -86,6 +86,15 @@ struct PutReplies {
     received_at: Option<Instant>,
     /// The node's refusal, if its disk is full.
     no_room: Option<PutError>,
+    /// The node's refusal of a file that the account may not store.
+    not_allowed: Option<PutError>,
+}
+
+/// The outcome of uploading a batch.
+struct PutBatch {
+    stored: Vec<StoredFile>,
+    /// Set if the account may not store the other files.
+    refusal: Option<PutError>,
 }
 
 impl Connection {
@@ -146,12 +155,18 @@ impl Connection {
                 }
             }
 
-            let stored = self.put_each(files, &missing, trust, &mut source)?;
+            // The stored files are recorded even after a refusal. Otherwise they would count
+            // against the account's limit, and it could not delete them.
+            let PutBatch { stored, refusal } =
+                self.put_each(files, &missing, trust, &mut source)?;
             for parts in parts
                 .chunks(PARTS_PER_MESSAGE)
                 .chain(parts.is_empty().then_some(parts))
             {
                 self.record_each(&stored, parts)?;
+            }
+            if let Some(refusal) = refusal {
+                return Err(put_failed(refusal));
             }
         }
         Ok(is_new)
@@ -175,17 +190,21 @@ impl Connection {
         Err(self.silent_storage("store", *first))
     }
 
-    /// Uploads the files at the indexes `wanted`, and returns their receipts.
+    /// Uploads the files at the indexes `wanted`, and returns their receipts. Once a file is
+    /// refused, only the open uploads are completed.
     fn put_each(
         &mut self,
         files: &[Staged],
         wanted: &[usize],
         trust: Trust,
         source: &mut impl FnMut(usize) -> Result<Source, ClientError>,
-    ) -> Result<Vec<StoredFile>, ClientError> {
-        let mut stored = Vec::with_capacity(wanted.len());
+    ) -> Result<PutBatch, ClientError> {
+        let mut batch = PutBatch {
+            stored: Vec::with_capacity(wanted.len()),
+            refusal: None,
+        };
         if wanted.is_empty() {
-            return Ok(stored);
+            return Ok(batch);
         }
 
         let mut storage = self.storage()?;
@@ -197,13 +216,14 @@ impl Connection {
         loop {
             self.check_signals()?;
             while let Some(at) = wanted.peek().copied()
+                && batch.refusal.is_none()
                 && has_room(&open, files, at)
             {
                 wanted.next();
                 open.push(self.open_put(at, &files[at], source(at)?, trust));
             }
             let Some(first) = open.first() else {
-                return Ok(stored);
+                return Ok(batch);
             };
 
             let now = self.clock.now();
@@ -227,6 +247,7 @@ impl Connection {
                 received_at = at;
                 silent_since = at;
             }
+            batch.refusal = batch.refusal.or(replies.not_allowed);
             if let Some(error) = replies.no_room {
                 full.extend(self.storage_node);
                 storage = self.next_storage(&full)?.ok_or_else(|| put_failed(error))?;
@@ -234,7 +255,7 @@ impl Connection {
                 continue;
             }
 
-            stored.extend(self.finish_puts(files, &mut open));
+            batch.stored.extend(self.finish_puts(files, &mut open));
         }
     }
 
@@ -291,11 +312,11 @@ impl Connection {
         Ok(deadlines.min())
     }
 
-    /// Passes the messages of a storage node to the uploads.
+    /// Passes the messages of a storage node to the uploads, and removes the refused ones.
     fn receive_put_replies(
         &mut self,
         storage: PeerId,
-        open: &mut [OpenPut],
+        open: &mut Vec<OpenPut>,
     ) -> Result<PutReplies, ClientError> {
         let mut replies = PutReplies::default();
         if self.endpoint.moving().contains(&storage) {
@@ -314,6 +335,7 @@ impl Connection {
             };
 
             // Each upload ignores the messages for others.
+            let mut refused = Vec::new();
             for upload in open.iter_mut() {
                 match upload.put.receive(&message, now) {
                     Err(
@@ -322,9 +344,19 @@ impl Connection {
                             ..
                         },
                     ) => replies.no_room = Some(error),
+                    Err(
+                        error @ PutError::Refused {
+                            code: ErrorCode::NotAllowed,
+                            ..
+                        },
+                    ) => {
+                        refused.push(upload.at);
+                        replies.not_allowed = Some(error);
+                    }
                     received => received.map_err(put_failed)?,
                 }
             }
+            open.retain(|upload| !refused.contains(&upload.at));
         }
         Ok(replies)
     }

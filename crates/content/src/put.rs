@@ -324,7 +324,7 @@ impl Put {
             // Any other refusal is final.
             _ => Err(PutError::Refused {
                 code,
-                detail: wire::bytes_text(detail),
+                detail: String::from_utf8_lossy(detail).into_owned(),
             }),
         }
     }

@@ -522,7 +522,11 @@ async fn receive_body(gateway: &Gateway, call: &mut Call, body: Body) -> Result<
                 .cloned()
                 .or_else(|| call.idempotency_key());
             let name = key.map(|key| uploads::name(call.caller.account, &key));
-            let uploads = gateway.uploads.of(call.caller.account)?;
+            let masters = gateway.tokens.of(&call.caller).masters;
+            let stored_max = masters
+                .query(|connection| Ok(connection.own_stored_max()?))
+                .await?;
+            let uploads = gateway.uploads.of(call.caller.account, stored_max)?;
             call.file = Some(
                 uploads
                     .receive(name.as_deref(), &call.headers, body)

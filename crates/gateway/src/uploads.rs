@@ -6,6 +6,9 @@
 //! the oldest unfinished uploads are removed. The file is locked while a request writes to it,
 //! which also excludes other gateways that use the same directory.
 //!
+//! The uploads of an account with the limit `stored` take no more than that limit here. Storage
+//! nodes decide whether it has room for a file: only they know if the content is new.
+//!
 //! After a file is stored, its UUID is kept under the same name for a day: a client that did not
 //! receive the response can ask again, and need not send the file again.
 
@@ -19,6 +22,7 @@ use axum::body::Body;
 use axum::http::HeaderMap;
 use axum::http::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use ledger::Name;
+use wire::quota::LimitKind;
 use wire::{ErrorCode, FileId, NodeId};
 
 use crate::body::next_piece;
@@ -46,6 +50,8 @@ pub struct UploadDir {
     dir: PathBuf,
     /// The maximum size of a file, in bytes.
     size_max: u64,
+    /// The limit `stored` of the account, in bytes.
+    stored_max: Option<u64>,
 }
 
 /// A file that was received, or its beginning. It is locked until it is dropped.
@@ -149,6 +155,7 @@ impl UploadDir {
             root: dir.clone(),
             dir,
             size_max,
+            stored_max: None,
         }
     }
 
@@ -163,6 +170,11 @@ impl UploadDir {
         let span = Span::of(headers)?;
         if span.length.is_some_and(|length| length > self.size_max) {
             return Err(self.too_large());
+        }
+        if let Some((length, max)) = span.length.zip(self.stored_max)
+            && length > max
+        {
+            return Err(over_limit(length, max));
         }
         if name.is_none()
             && headers
@@ -240,12 +252,42 @@ impl UploadDir {
                 return Err(self.too_large());
             }
 
+            if let Err(problem) = self.keep_within_limit(piece.len() as u64) {
+                upload.remove();
+                return Err(problem);
+            }
+
             // Check again, because concurrent uploads use disk space too.
             self.make_room(1)?;
             upload
                 .file
                 .write_all(&piece)
                 .map_err(|error| self.failed(&error))?;
+        }
+        Ok(())
+    }
+
+    /// Makes sure that the account's uploads stay within its limit with `more` bytes. If necessary,
+    /// removes those that no request writes to, the oldest first.
+    fn keep_within_limit(&self, more: u64) -> Result<(), Problem> {
+        let Some(max) = self.stored_max else {
+            return Ok(());
+        };
+
+        let uploads = list(&self.dir, false);
+        let length_of = |path| fs::metadata(path).map_or(0, |found| found.len());
+        let mut needed = more + uploads.iter().map(|(_, path)| length_of(path)).sum::<u64>();
+        for (_, path) in &uploads {
+            if needed > max
+                && let Some(length) = idle_length(path)
+            {
+                remove_idle(path);
+                needed = needed.saturating_sub(length);
+            }
+        }
+
+        if needed > max {
+            return Err(over_limit(needed, max));
         }
         Ok(())
     }
@@ -258,13 +300,14 @@ impl UploadDir {
     }
 
     /// Returns the upload directory of an account. Each account has its own limit on the number of
-    /// uploads.
-    pub fn of(&self, account: Name) -> Result<Self, Problem> {
+    /// uploads, and may have one on their bytes.
+    pub fn of(&self, account: Name, stored_max: Option<u64>) -> Result<Self, Problem> {
         self.make_dir().map_err(|error| self.failed(&error))?;
         Ok(Self {
             root: self.root.clone(),
             dir: self.dir.join(account.to_string()),
             size_max: self.size_max,
+            stored_max,
         })
     }
 
@@ -417,6 +460,14 @@ impl UploadDir {
             }
         }
     }
+}
+
+fn over_limit(needed: u64, max: u64) -> Problem {
+    let [needed, max] = [needed, max].map(|bytes| LimitKind::Stored.text(bytes));
+    let message =
+        format!("the limit 'stored' of this account is {max}, and its uploads need {needed}");
+    Problem::new(ErrorCode::NotAllowed, message)
+        .hint("Send less, or ask an operator: zg user limit")
 }
 
 /// Lists either the remembered UUIDs (`are_stored`) or the unfinished uploads, each with its age,
@@ -624,5 +675,23 @@ mod tests {
                 code
             );
         }
+    }
+
+    #[test]
+    fn the_uploads_of_an_account_stay_within_its_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        let all = UploadDir::new(dir.path().join("uploads"), 100);
+        let uploads = all.of("mal".parse().unwrap(), Some(10)).unwrap();
+        let part = range("bytes 0-5/8");
+        assert!(receive(&uploads, "large", &range("bytes 0-0/11"), "a").is_err());
+
+        let open = receive(&uploads, "first", &part, "abcdef").unwrap();
+        let refused = receive(&uploads, "second", &part, "abcdef").unwrap_err();
+        assert!(refused.message().contains("the limit 'stored'"));
+
+        // An interrupted upload gives way to a new one.
+        drop(open);
+        receive(&uploads, "second", &part, "abcdef").unwrap();
+        assert_eq!(list(&uploads.dir, false).len(), 1);
     }
 }

@@ -13,8 +13,8 @@ use std::cmp::Reverse;
 use ledger::{Rejection, View};
 use wire::limit::{FRAME_SIZE_MAX, KIB};
 use wire::query::{
-    AnyQuestion, CheckReadable, CheckShown, CheckStored, ClusterSecret, FileVerdicts, LedgerAnswer,
-    ListFiles, Page, Paging, Question, TokenAccount,
+    AnyQuestion, CheckReadable, CheckShown, CheckStored, ClusterSecret, FileVerdicts, KeyRights,
+    LedgerAnswer, ListFiles, Page, Paging, Question, TokenAccount,
 };
 use wire::record::NodeRecord;
 use wire::record::{AccountRecord, EventRecord, FileRecord};
@@ -258,7 +258,7 @@ impl Core {
         record.ok_or_else(|| ErrorReply::new(ErrorCode::FileUnknown, format!("no file {id}")))
     }
 
-    fn readable(&self, check: &CheckReadable, wall: WallTime) -> FileVerdicts {
+    fn readable(&self, check: &CheckReadable, wall: WallTime) -> KeyRights {
         let reader = self.state.directory.caller(check.key, wall);
         let may_write = self.state.directory.scope(check.key) >= Scope::Write;
         let may_read = |file: &FileId| match reader {
@@ -268,8 +268,20 @@ impl Core {
             Caller::Worker(account) => self.state.is_file_needed(account, *file),
             Caller::Invited(_) | Caller::Revoked => false,
         };
-        FileVerdicts {
+
+        let room = match reader {
+            Caller::Operator | Caller::Account(_) if check.files.contains(&FileId::NIL) => {
+                self.state.room_of(reader.account(), &check.files)
+            }
+            Caller::Operator
+            | Caller::Account(_)
+            | Caller::Worker(_)
+            | Caller::Invited(_)
+            | Caller::Revoked => None,
+        };
+        KeyRights {
             are_allowed: check.files.iter().map(may_read).collect(),
+            room,
         }
     }
 

@@ -18,6 +18,7 @@ mod read;
 mod readers;
 mod reconcile;
 mod register;
+mod room;
 mod upload;
 mod upload_table;
 
@@ -36,8 +37,9 @@ pub use disk::{DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Sealed}
 use copy_targets::CopyTargets;
 use lease::Leases;
 use pending::PendingOrder;
-use readers::{MAY_WRITE, Readers, SenderRights};
+use readers::{LimitedAccount, MAY_WRITE, Readers, SenderRights};
 use reconcile::TRASH_INTERVAL;
+use room::UnrecordedFiles;
 use upload_table::UploadTable;
 
 /// Limits of one storage node.
@@ -249,6 +251,7 @@ pub struct Storage {
     is_full: bool,
     is_stalled: bool,
     readers: Readers,
+    unrecorded: BTreeMap<LimitedAccount, UnrecordedFiles>,
     /// Time of the current event.
     now: Instant,
     /// Actions caused by the current event.
@@ -283,6 +286,7 @@ impl Storage {
             is_full: false,
             is_stalled: false,
             readers: Readers::default(),
+            unrecorded: BTreeMap::new(),
             now,
             actions: Vec::new(),
         };
@@ -394,10 +398,7 @@ impl Storage {
                     "this key does not allow storing files",
                 ))
             }
-            ToStorage::PutBegin(begin, _) => {
-                let may_read = rights.may_read(FileId::of(begin.hash));
-                self.on_put_begin(from, rights.account, sender, &begin, may_read)
-            }
+            ToStorage::PutBegin(begin, _) => self.on_put_begin(from, rights, sender, &begin),
             ToStorage::PutBlock(block, _) => self.on_put_block(from, sender, &block, payload),
             ToStorage::PutCommit(commit, _) => {
                 let may_read = rights.may_read(FileId::of(commit.hash));

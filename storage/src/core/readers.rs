@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::query::{CheckReadable, FileVerdicts, Question};
+use wire::query::{AccountRoom, CheckReadable, KeyRights, Question};
 use wire::{Answer, ClientKey, Duration, FileId, Instant, PeerId, Role, ToStorage};
 
 use super::{Action, Storage, busy};
@@ -30,14 +30,20 @@ pub(super) struct Readers {
     allowed: BTreeMap<(ClientKey, FileId), Instant>,
     /// When expired answers are dropped next.
     sweep_at: Instant,
-    /// The refusals in the answer that is being handled.
+    /// What is not cached of the answer that is being handled.
+    answered: Option<Answered>,
+    /// Queries that wait for an answer, keyed by their request numbers.
+    waiting: BTreeMap<u64, OpenQuery>,
+}
+
+#[derive(Debug)]
+struct Answered {
     refused: BTreeSet<FileId>,
-    /// Messages that wait for an answer, keyed by the request number of the query.
-    waiting: BTreeMap<u64, WaitingMessage>,
+    room: Option<AccountRoom>,
 }
 
 impl Readers {
-    /// Drops expired answers, and messages that have waited too long.
+    /// Drops expired answers, and queries that have waited too long.
     fn sweep(&mut self, now: Instant, has_leader: bool) {
         if now < self.sweep_at {
             return;
@@ -51,17 +57,17 @@ impl Readers {
 }
 
 #[derive(Debug)]
-struct WaitingMessage {
-    from: PeerId,
+struct OpenQuery {
     sender: KeyedPeer,
-    frame: Vec<u8>,
+    /// The message that waits for the answer, and its connection.
+    message: Option<(PeerId, Vec<u8>)>,
     /// The files in the query to the masters.
     files: Vec<FileId>,
     since: Instant,
 }
 
 /// An account with a limit of its own.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum LimitedAccount {
     Operators,
     /// A user's id in the ledger.
@@ -79,17 +85,22 @@ struct KeyedPeer {
 
 /// The rights of the sender of one message.
 pub(super) struct SenderRights {
+    pub key: ClientKey,
     /// The account whose limits apply, if any.
     pub account: Option<LimitedAccount>,
     pub is_worker: bool,
+    /// For the begin of an upload: what the account may store. `None` = any amount.
+    pub room: Option<AccountRoom>,
     /// The files in the message that the sender may read; `None` = all files.
     readable: Option<BTreeSet<FileId>>,
 }
 
 impl SenderRights {
     const UNLIMITED: Self = Self {
+        key: ClientKey([0; 32]),
         account: None,
         is_worker: false,
+        room: None,
         readable: None,
     };
 
@@ -145,9 +156,12 @@ impl Storage {
         };
 
         let readable = self.readable(from, sender, frame, message)?;
+        let answered = self.readers.answered.as_mut();
         Some(SenderRights {
+            key,
             account: sender.account,
             is_worker: sender.is_worker,
+            room: answered.and_then(|answered| answered.room.take()),
             readable: Some(readable),
         })
     }
@@ -191,31 +205,64 @@ impl Storage {
         self.readers.sweep(now, has_leader);
 
         let never_expires = sender.is_worker && !has_leader;
+        let answered = self.readers.answered.as_ref();
+        let files = files_of(message, sender.is_worker);
         let mut allowed = BTreeSet::new();
         let mut unknown = BTreeSet::new();
-        for file in files_of(message, sender.is_worker) {
+        for &file in &files {
             let allowed_until = self.readers.allowed.get(&(key, file));
             if allowed_until.is_some_and(|until| now < *until || never_expires) {
                 allowed.insert(file);
-            } else if !self.readers.refused.contains(&file) {
+            } else if !answered.is_some_and(|answered| answered.refused.contains(&file)) {
                 unknown.insert(file);
             }
+        }
+
+        // The room of an account is never cached.
+        let is_upload = matches!(message, ToStorage::PutBegin(..)) && !sender.is_worker;
+        if is_upload && answered.is_none() {
+            unknown.extend(files);
+            unknown.extend(self.unrecorded_files(sender.account));
         }
         if unknown.is_empty() {
             return Some(allowed);
         }
 
-        let may_ask = self.readers.waiting.len() < WAITING_MAX && unknown.len() <= FILES_MAX;
-        let Some(leader) = self.leader().filter(|_| may_ask) else {
+        if !self.ask_masters(sender, unknown, Some((from, frame.to_vec()))) {
             let why = busy("cannot ask the masters who may read this file: try again");
             self.refuse(from, message.kind(), message.request(), &why);
-            return None;
+        }
+        None
+    }
+
+    /// Asks for the room of a key's account, and which of its uploads are recorded.
+    pub(super) fn ask_for_room(&mut self, key: ClientKey) {
+        let Some(sender) = self.keyed_peer(key) else {
+            return;
+        };
+        self.readers.sweep(self.now, self.leader().is_some());
+
+        let mut files = BTreeSet::from([MAY_WRITE]);
+        files.extend(self.unrecorded_files(sender.account));
+        self.ask_masters(sender, files, None);
+    }
+
+    /// Sends a query to the leader. Returns false if that is not possible now.
+    fn ask_masters(
+        &mut self,
+        sender: KeyedPeer,
+        files: BTreeSet<FileId>,
+        message: Option<(PeerId, Vec<u8>)>,
+    ) -> bool {
+        let may_ask = self.readers.waiting.len() < WAITING_MAX && files.len() <= FILES_MAX;
+        let Some(leader) = self.leader().filter(|_| may_ask) else {
+            return false;
         };
 
         let request = self.next_request();
-        let files: Vec<FileId> = unknown.into_iter().collect();
+        let files: Vec<FileId> = files.into_iter().collect();
         let question = CheckReadable {
-            key,
+            key: sender.key,
             files: files.clone(),
         };
         self.actions.push(Action::Send {
@@ -223,15 +270,14 @@ impl Storage {
             frame: question.frame(self.config.node, request, 0),
         });
 
-        let waiting = WaitingMessage {
-            from,
+        let query = OpenQuery {
             sender,
-            frame: frame.to_vec(),
+            message,
             files,
-            since: now,
+            since: self.now,
         };
-        self.readers.waiting.insert(request, waiting);
-        None
+        self.readers.waiting.insert(request, query);
+        true
     }
 
     /// Handles the message that waited for this answer.
@@ -239,14 +285,26 @@ impl Storage {
         let Some(waiting) = self.readers.waiting.remove(&answer.request) else {
             return;
         };
-        let Ok(FileVerdicts { are_allowed }) = CheckReadable::read_answer(body) else {
+        let Ok(KeyRights { are_allowed, room }) = CheckReadable::read_answer(body) else {
             return;
         };
         if are_allowed.len() != waiting.files.len() {
             return;
         }
 
-        let KeyedPeer { key, is_worker, .. } = waiting.sender;
+        let KeyedPeer {
+            key,
+            account,
+            is_worker,
+        } = waiting.sender;
+        if let Some((account, room)) = account.zip(room.as_ref()) {
+            self.on_room(account, room);
+        }
+        let Some((from, frame)) = waiting.message else {
+            return;
+        };
+
+        let mut refused = BTreeSet::new();
         let until = self.now
             + if is_worker {
                 WORKER_ANSWER_TIME
@@ -257,11 +315,12 @@ impl Storage {
             if is_allowed {
                 self.readers.allowed.insert((key, file), until);
             } else {
-                self.readers.refused.insert(file);
+                refused.insert(file);
             }
         }
 
-        self.on_frame(waiting.from, key, &waiting.frame, 0);
-        self.readers.refused.clear();
+        self.readers.answered = Some(Answered { refused, room });
+        self.on_frame(from, key, &frame, 0);
+        self.readers.answered = None;
     }
 }

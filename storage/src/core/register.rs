@@ -77,6 +77,7 @@ impl Storage {
             self.actions
                 .extend(self.masters.recipients().into_iter().map(send));
             self.ask_to_drop();
+            self.review_unrecorded();
         }
         self.timers
             .set(Timer::Heartbeat, self.now + HEARTBEAT_INTERVAL);

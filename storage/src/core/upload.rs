@@ -13,7 +13,7 @@ use wire::{
 
 use super::disk::{DiskError, DiskOrder, DiskOutput, DiskResult};
 use super::pending::{AwaitedReceipts, PendingOrder, UploadKey};
-use super::readers::LimitedAccount;
+use super::readers::{LimitedAccount, SenderRights};
 use super::upload_table::{Upload, UploadState};
 use super::{Storage, Timer, busy, refusal};
 
@@ -24,15 +24,14 @@ const DELETING: &str = "the stored copy is being deleted";
 const COMMITTING: &str = "the commit is in progress";
 
 impl Storage {
-    /// `may_read` is true if the sender may learn that this file is stored. Otherwise it has to
-    /// send all bytes.
+    /// A sender that may not read the file must not learn that it is stored, and has to send all
+    /// bytes.
     pub(super) fn on_put_begin(
         &mut self,
         from: PeerId,
-        account: Option<LimitedAccount>,
+        rights: &SenderRights,
         sender: NodeId,
         begin: &PutBegin,
-        may_read: bool,
     ) -> Result<(), ServeRefusal> {
         let key = (sender, begin.upload);
         let request = begin.request;
@@ -59,7 +58,7 @@ impl Storage {
                 // upload is abandoned.
                 (UploadState::Open, false) => {
                     self.abort_upload(key);
-                    self.on_put_begin(from, account, sender, begin, may_read)
+                    self.on_put_begin(from, rights, sender, begin)
                 }
                 (
                     UploadState::Beginning | UploadState::Checking { .. } | UploadState::Committing,
@@ -68,19 +67,24 @@ impl Storage {
             };
         }
 
+        let account = rights.account;
         self.check_upload_limits(account, length)?;
+        let charge = self.charge_for(rights, begin.hash, length)?;
         if !begin.hash.is_nil() && !self.renew_lease(FileId::of(begin.hash)) {
             return Err(busy(DELETING));
         }
 
+        // Results may use the reserved disk space, so an account must not claim their class.
+        let may_send_results = rights.is_worker || account.is_none();
         let upload = Upload {
             number: self.uploads.next_number(),
             peer: from,
             hash: begin.hash,
             length,
-            is_result: begin.class == FileClass::Result as u16,
-            is_secret: !may_read,
+            is_result: begin.class == FileClass::Result as u16 && may_send_results,
+            is_secret: !rights.may_read(FileId::of(begin.hash)),
             account,
+            charge,
             state: UploadState::Beginning,
             contiguous: 0,
             blocks_in_flight: 0,
@@ -395,17 +399,14 @@ impl Storage {
             .open
             .get(&key)
             .is_some_and(|upload| upload.number == number);
-        let to = if is_open {
-            self.uploads
-                .open
-                .remove(&key)
-                .map_or(to, |upload| upload.peer)
-        } else {
-            to
-        };
+        let upload = is_open.then(|| self.uploads.open.remove(&key)).flatten();
+        let to = upload.as_ref().map_or(to, |upload| upload.peer);
 
         match result {
             Ok(DiskOutput::Committed(sealed)) => {
+                if let Some((account, charge)) = upload.and_then(|it| it.account.zip(it.charge)) {
+                    self.add_unrecorded(account, charge.key, &sealed);
+                }
                 self.on_stored(sealed.file);
                 self.on_sealed(
                     AwaitedReceipts {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::{FileId, Hash, Instant, PeerId};
+use wire::{ClientKey, FileId, Hash, Instant, PeerId};
 
 use super::disk::DiskOrder;
 use super::pending::UploadKey;
@@ -20,6 +20,14 @@ pub enum UploadState {
     Committing,
 }
 
+/// What an upload counts against the limit `stored` of its account.
+#[derive(Clone, Copy, Debug)]
+pub struct Charge {
+    /// The sender's key.
+    pub key: ClientKey,
+    pub bytes: u64,
+}
+
 #[derive(Debug)]
 pub struct Upload {
     /// Identifies the upload on the disk. Never reused.
@@ -34,6 +42,8 @@ pub struct Upload {
     pub is_secret: bool,
     /// The account whose limit applies.
     pub account: Option<LimitedAccount>,
+    /// `None` if the account may store any amount.
+    pub charge: Option<Charge>,
     pub state: UploadState,
     /// Length of the prefix that is on disk, in bytes.
     pub contiguous: u64,

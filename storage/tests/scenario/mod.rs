@@ -6,11 +6,12 @@ use storage::{
     Action, CoreConfig, DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Event, Sealed,
     Storage, StorageLimits,
 };
+use wire::query::AnyQuestion;
 use wire::record::AdmittedKey;
 use wire::{
     BootNonce, ClientKey, Duration, ErrorCode, FileId, FixedPart, GenericMessage, Instant,
     LeaderHeartbeat, MasterAddress, Message, NodeId, NodeWelcome, PeerId, PutBegin, PutBlock,
-    PutCommit, Role, Writer,
+    PutCommit, Record, Role, Writer,
 };
 
 pub const NODE: NodeId = NodeId([9; 16]);
@@ -34,6 +35,8 @@ pub struct Scenario {
     nodes_version: u64,
     /// Request number of the last query.
     pub last_query: Option<u64>,
+    /// The files in the last query.
+    pub asked_for: Vec<FileId>,
     /// The hash in the last order to begin an upload.
     pub begun: Option<wire::Hash>,
     /// The files in the last order to look for files.
@@ -92,6 +95,7 @@ pub fn a_storage_node(limits: StorageLimits, masters: &[PeerId]) -> Scenario {
         hello_request: 0,
         nodes_version: 0,
         last_query,
+        asked_for: Vec::new(),
         begun,
         looked_for,
     }
@@ -114,8 +118,13 @@ impl Scenario {
         for action in &actions {
             match action {
                 Action::Send { frame, .. } => {
-                    if let Ok(Message::Query(query, _)) = Message::decode(frame) {
+                    if let Ok(Message::Query(query, body)) = Message::decode(frame) {
                         self.last_query = Some(query.request);
+                        if let Ok(AnyQuestion::CheckReadable(check)) =
+                            AnyQuestion::from_record(body)
+                        {
+                            self.asked_for = check.files;
+                        }
                     }
                 }
                 Action::Order {

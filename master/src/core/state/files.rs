@@ -559,6 +559,12 @@ impl FileTable {
             .is_some_and(|file| file.hold_of(account).is_some())
     }
 
+    /// The length of a file that the account has recorded, even if it is being deleted.
+    pub fn length_recorded_by(&self, id: FileId, account: AccountId) -> Option<u64> {
+        let file = self.by_id.get(&id)?;
+        file.hold_of(account).map(|_| file.length)
+    }
+
     pub fn tally(&self, account: AccountId) -> FileTally {
         self.tallies.get(&account).copied().unwrap_or_default()
     }

@@ -1,5 +1,5 @@
 //! The limits of accounts that the masters enforce: jobs, time, stored bytes and state. Load
-//! balancers enforce the others.
+//! balancers enforce the others. Storage nodes also check the stored bytes, before an upload.
 //!
 //! Only new work is refused. Results of running chunks are always accepted, so an account can be
 //! above a limit.
@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 
 use wire::change::{JobStep, PinStep};
 use wire::event::LogEvent;
-use wire::quota::{LimitKind, QuotaChange};
-use wire::{AccountId, Role};
+use wire::query::AccountRoom;
+use wire::quota::{LimitKind, QuotaChange, limit_refusal};
+use wire::{AccountId, FileId, Role};
 
 use super::super::entry::{JobChange, LogRequest, RecordedFile, Submit};
 use super::files::state_bytes_of_file;
@@ -155,22 +156,23 @@ impl State {
             return Ok(());
         };
 
-        let remedy = if kind == LimitKind::Jobs {
-            "wait for jobs to end, cancel some"
-        } else {
-            "delete jobs or files (zg job remove, zg file remove)"
-        };
-        let needs = if more > 0 {
-            format!(" and needs {} more", kind.text(more))
-        } else {
-            String::new()
-        };
-        let max = kind.text(max);
-        let used = kind.text(used);
-        Err(RequestOutcome::not_allowed(format!(
-            "the limit '{kind}' of {account} is {max}, and it uses {used}{needs}: {remedy}, or ask an operator (zg \
-             user limit)"
+        Err(RequestOutcome::not_allowed(limit_refusal(
+            account, kind, max, used, more,
         )))
+    }
+
+    /// What an account may store, and which of `files` it has recorded. `None` if it has no limit.
+    pub(crate) fn room_of(&self, account: AccountId, files: &[FileId]) -> Option<AccountRoom> {
+        let limit = self.quotas.limit(account, LimitKind::Stored)?;
+        let recorded = files
+            .iter()
+            .filter_map(|file| Some((*file, self.files.length_recorded_by(*file, account)?)));
+        Some(AccountRoom {
+            account,
+            limit,
+            used: self.files.tally(account).stored,
+            recorded: recorded.collect(),
+        })
     }
 
     /// Changes limits and pools, all or none.

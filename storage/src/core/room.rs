@@ -1,0 +1,146 @@
+//! Checks before an upload that its account has room for it.
+//!
+//! The masters count a file only once its sender records it, which is after the upload, or never.
+//! So this node adds what they cannot know: the account's open uploads, and its finished ones that
+//! are not recorded yet. Each query for the account's room lists the latter, so that no file counts
+//! twice or not at all.
+//!
+//! The uploads of workers are not checked: the results of accepted jobs are always kept.
+
+use std::collections::BTreeMap;
+
+use content::ServeRefusal;
+use wire::query::AccountRoom;
+use wire::quota::{LimitKind, limit_refusal};
+use wire::{ClientKey, ErrorCode, FileId, Hash};
+
+use super::disk::Sealed;
+use super::readers::{LimitedAccount, SenderRights};
+use super::upload_table::Charge;
+use super::{Storage, refusal};
+
+/// Maximum number of unrecorded files of one account. A client records its files 256 at a time.
+const UNRECORDED_MAX: usize = 8_192;
+
+/// The files that an account with a limit has uploaded to this node, but not recorded.
+#[derive(Debug, Default)]
+pub(super) struct UnrecordedFiles {
+    /// The key of its last upload, for queries to the masters.
+    key: ClientKey,
+    /// In bytes.
+    lengths: BTreeMap<FileId, u64>,
+}
+
+impl Storage {
+    /// Returns what a new upload counts against its account, or refuses it. `None` if the account
+    /// has no limit.
+    pub(super) fn charge_for(
+        &self,
+        rights: &SenderRights,
+        hash: Hash,
+        length: Option<u64>,
+    ) -> Result<Option<Charge>, ServeRefusal> {
+        let (Some(account), Some(room)) = (rights.account, &rights.room) else {
+            return Ok(None);
+        };
+        let Some(length) = length else {
+            return Err(not_allowed(format!(
+                "{} has the limit 'stored': announce the length of the file",
+                room.account
+            )));
+        };
+
+        let no_files = BTreeMap::new();
+        let unrecorded = self.unrecorded.get(&account);
+        let unrecorded = unrecorded.map_or(&no_files, |files| &files.lengths);
+        if unrecorded.len() >= UNRECORDED_MAX {
+            return Err(not_allowed(format!(
+                "{} has uploaded {UNRECORDED_MAX} files without recording them: record them, or wait until they expire",
+                room.account
+            )));
+        }
+
+        let mut pending: u64 = unrecorded.values().sum();
+        let mut is_being_sent = false;
+        for upload in self.uploads.open.values() {
+            if let Some(charge) = upload.charge.filter(|_| upload.account == Some(account)) {
+                pending += charge.bytes;
+                is_being_sent |= upload.hash == hash;
+            }
+        }
+
+        // A file that counts already may be sent again, for example if its last copy was lost. If
+        // other bytes arrive instead, they count from their commit on.
+        let file = FileId::of(hash);
+        let recorded = room.recorded.get(&file).filter(|_| rights.may_read(file));
+        let is_counted = recorded.or(unrecorded.get(&file)) == Some(&length) && !is_being_sent;
+        let bytes = if is_counted { 0 } else { length };
+
+        if pending + bytes > room.limit.saturating_sub(room.used) {
+            return Err(no_room(room, pending, bytes));
+        }
+        Ok(Some(Charge {
+            key: rights.key,
+            bytes,
+        }))
+    }
+
+    /// Counts a finished upload against its account, until the account records it.
+    pub(super) fn add_unrecorded(
+        &mut self,
+        account: LimitedAccount,
+        key: ClientKey,
+        sealed: &Sealed,
+    ) {
+        let files = self.unrecorded.entry(account).or_default();
+        files.key = key;
+        files.lengths.insert(sealed.file, sealed.length);
+    }
+
+    pub(super) fn unrecorded_files(&self, account: Option<LimitedAccount>) -> Vec<FileId> {
+        let files = account.and_then(|account| self.unrecorded.get(&account));
+        files.map_or(Vec::new(), |files| files.lengths.keys().copied().collect())
+    }
+
+    /// Stops counting the files that the masters count.
+    pub(super) fn on_room(&mut self, account: LimitedAccount, room: &AccountRoom) {
+        if let Some(files) = self.unrecorded.get_mut(&account) {
+            files
+                .lengths
+                .retain(|file, _| !room.recorded.contains_key(file));
+        }
+    }
+
+    /// Asks which files have been recorded meanwhile, because the masters no longer know that some
+    /// time after a file is deleted. Files without a lease stop counting: they are about to be
+    /// deleted, unless another account has them too.
+    pub(super) fn review_unrecorded(&mut self) {
+        let leases = &self.reconciler.leases;
+        self.unrecorded.retain(|_, files| {
+            files.lengths.retain(|file, _| leases.has(*file, self.now));
+            !files.lengths.is_empty()
+        });
+
+        let keys: Vec<ClientKey> = self.unrecorded.values().map(|files| files.key).collect();
+        for key in keys {
+            self.ask_for_room(key);
+        }
+    }
+}
+
+fn no_room(room: &AccountRoom, pending: u64, more: u64) -> ServeRefusal {
+    let kind = LimitKind::Stored;
+    let used = room.used.saturating_add(pending);
+    let mut detail = limit_refusal(room.account, kind, room.limit, used, more);
+    if pending > 0 {
+        detail += &format!(
+            ". That includes {} of uploads that are unfinished or not recorded yet",
+            kind.text(pending)
+        );
+    }
+    not_allowed(detail)
+}
+
+fn not_allowed(detail: String) -> ServeRefusal {
+    refusal(ErrorCode::NotAllowed, detail)
+}
