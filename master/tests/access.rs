@@ -750,6 +750,24 @@ fn only_the_owner_of_both_jobs_adopts_results() {
 }
 
 #[test]
+fn an_account_cannot_end_the_sessions_of_another() {
+    let mut master = ann_and_bob();
+    let key = ClientKey([50; 32]);
+    master.receives_from(ANN, a_token(key, "ann", Scope::Read));
+
+    let end = change_access(AccessChange::EndPageSession { key, session: 7 });
+    assert!(master.receives_from(BOB, end)[0].contains("operator"));
+    assert!(
+        !master
+            .core
+            .state()
+            .directory
+            .ended_sessions(key)
+            .contains(7)
+    );
+}
+
+#[test]
 fn an_account_cannot_redirect_programs_to_its_own_gateway() {
     let mut master = ann_and_bob();
     let add = |url: &str| change_access(AccessChange::AddGateway { url: url.into() });

@@ -204,9 +204,12 @@ pub enum AccessChange {
     /// Records that an operator has written a backup.
     #[bilrost(tag(16), message)]
     NoteBackup,
+    /// Ends a session of the web page that was begun with the token of this key.
+    #[bilrost(tag(17), message)]
+    EndPageSession { key: ClientKey, session: u64 },
 }
 
-choice_record!(AccessChange, 1 - 16);
+choice_record!(AccessChange, 1 - 17);
 
 /// An invitation to create.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use crate::allocator::{AllocatorRecord, WorkerDemand};
 use crate::health::MasterHealth;
 use crate::job::Input;
+use crate::page_session::EndedSessions;
 use crate::record::{
     AccountRecord, ChunkRecord, EventRecord, FileRecord, JobRecord, NodeInputs, NodeRecord,
     StateRecord, StatusRecord,
@@ -347,6 +348,8 @@ pub struct TokenAccount {
     /// `None` = there is no such token.
     #[bilrost(1)]
     pub account: Option<AccountRecord>,
+    #[bilrost(2)]
+    pub ended_sessions: EndedSessions,
 }
 
 /// Lists administrative changes and refused requests, newest first.

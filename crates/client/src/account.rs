@@ -11,7 +11,7 @@ use node::settings::Server;
 use node::settings::file::masters_line;
 use node::{Certificate, Invitation};
 use wire::change::{AccessChange, NamedUser, NewInvitation, NewToken, Sharing};
-use wire::query::{FindTokenOwner, GetOwnAccount, ListAccounts, ListEvents};
+use wire::query::{FindTokenOwner, GetOwnAccount, ListAccounts, ListEvents, TokenAccount};
 use wire::quota::LimitKind;
 use wire::quota::QuotaChange;
 use wire::record::{AccountRecord, EventRecord};
@@ -147,10 +147,17 @@ impl Connection {
             .map(drop)
     }
 
-    /// Returns the account that owns a token, with only this token among its keys, or `None` if the
-    /// token is unknown. Restricted to gateways and operators.
-    pub fn token_owner(&mut self, key: ClientKey) -> Result<Option<AccountRecord>, ClientError> {
-        Ok(self.ask(&FindTokenOwner { key })?.account)
+    /// Returns the account that owns a token, with only this token among its keys. Restricted to
+    /// gateways and operators.
+    pub fn token_owner(&mut self, key: ClientKey) -> Result<TokenAccount, ClientError> {
+        self.ask(&FindTokenOwner { key })
+    }
+
+    /// Ends a session of the web page that was begun with this token. Restricted to gateways and
+    /// operators.
+    pub fn end_page_session(&mut self, key: ClientKey, session: u64) -> Result<(), ClientError> {
+        self.change_access(&AccessChange::EndPageSession { key, session })
+            .map(drop)
     }
 
     /// Sets the Unix user that runs an account's programs on workers that run as root. `None`

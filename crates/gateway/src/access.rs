@@ -8,6 +8,9 @@
 //!   reading;
 //! - browsers send a cookie to every port of a host, so the token in it is encrypted: only this
 //!   cluster's gateways can read it.
+//!
+//! A cookie also has the number of its session. The masters record which sessions have ended, so
+//! that signing out holds for all gateways, and after a restart.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -19,6 +22,7 @@ use crypto_box::aead::OsRng;
 use ledger::Name;
 use ledger::action::text::{from_hex, hex};
 use node::{Certificate, Clock};
+use wire::query::TokenAccount;
 use wire::record::{AccountRecord, KeyRecord};
 use wire::{Duration, ErrorCode, Instant, Scope};
 
@@ -32,11 +36,19 @@ const CACHE_TIME: Duration = Duration::from_secs(1);
 const CACHED_TOKENS_MAX: usize = 1024;
 /// The account that operators use in the ledger.
 const OPERATOR: &str = "operator";
-/// Size of an encrypted token, in bytes.
-const SEALED_SIZE: usize = size_of::<Secret>() + crypto_box::SEALBYTES;
+/// Size of an encrypted `Session`, in bytes.
+const SEALED_SIZE: usize = size_of::<Secret>() + size_of::<u64>() + crypto_box::SEALBYTES;
 /// Name of the cookie that authorizes the page's downloads and event stream. Scripts cannot add a
 /// token to these requests.
 const COOKIE_NAME: &str = "zg_session";
+
+/// The content of a cookie.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Session {
+    token: AccessToken,
+    /// The time at which it began, in microseconds since 1970.
+    number: u64,
+}
 
 pub struct AccessControl {
     clock: Clock,
@@ -121,21 +133,18 @@ impl AccessControl {
         scope: Scope,
         is_read: bool,
     ) -> Result<TokenOwner, Problem> {
-        let token = match bearer(headers) {
-            Some(text) => key::parse(text).map(AccessToken).ok_or_else(unknown)?,
+        let caller = match bearer(headers) {
+            Some(text) => {
+                let token = key::parse(text).map(AccessToken).ok_or_else(unknown)?;
+                self.caller(pool, token).await?
+            }
             None => {
-                let required = || {
-                    Problem::new(ErrorCode::Unauthorized, "token required")
-                        .hint("Create one with: zg token add")
-                };
-                cookie(headers)
-                    .filter(|_| is_read)
-                    .and_then(|cookie| self.open(cookie))
-                    .ok_or_else(required)?
+                let session = self.session(headers).filter(|_| is_read);
+                let session = session.ok_or_else(required)?;
+                session_owner(pool, session).await?.ok_or_else(required)?
             }
         };
 
-        let caller = self.caller(pool, token).await?;
         if caller.ends_at.is_some_and(|end| end <= self.clock.wall()) {
             return Err(
                 Problem::new(ErrorCode::Unauthorized, "the token has expired")
@@ -154,12 +163,49 @@ impl AccessControl {
         Ok(caller)
     }
 
-    /// Returns a `Set-Cookie` value that stores the request's token, or removes the cookie if there
-    /// is no token.
-    pub fn new_cookie(&self, headers: &HeaderMap) -> String {
-        let sealed = bearer(headers)
-            .and_then(key::parse)
-            .and_then(|token| self.seal(AccessToken(token)));
+    /// Returns a `Set-Cookie` value for a session with this token. The request's session is
+    /// continued if possible, so that signing out also ends the browser's earlier cookies.
+    pub async fn begin_session(
+        &self,
+        pool: &Pool,
+        headers: &HeaderMap,
+        token: AccessToken,
+    ) -> Result<String, Problem> {
+        if let Some(session) = self.session(headers) {
+            if session.token != token {
+                self.end_session(pool, headers).await?;
+            } else if session_owner(pool, session).await?.is_some() {
+                return Ok(self.new_cookie(headers, Some(session)));
+            }
+        }
+
+        let number = self.clock.wall().0;
+        Ok(self.new_cookie(headers, Some(Session { token, number })))
+    }
+
+    /// Ends the session of the request's cookie, if it has one.
+    pub async fn end_session(&self, pool: &Pool, headers: &HeaderMap) -> Result<(), Problem> {
+        let Some(session) = self.session(headers) else {
+            return Ok(());
+        };
+        // A cookie that is no longer valid must not be able to fill the log.
+        if session_owner(pool, session).await?.is_none() {
+            return Ok(());
+        }
+
+        let key = Certificate::from_secret(session.token.0).public;
+        pool.masters
+            .query(move |connection| Ok(connection.end_page_session(key, session.number)?))
+            .await
+    }
+
+    /// Returns a `Set-Cookie` value that removes the cookie.
+    pub fn no_cookie(&self, headers: &HeaderMap) -> String {
+        self.new_cookie(headers, None)
+    }
+
+    fn new_cookie(&self, headers: &HeaderMap, session: Option<Session>) -> String {
+        let sealed = session.and_then(|session| self.seal(session));
         let (value, end) =
             sealed.map_or_else(|| (String::new(), "; Max-Age=0"), |sealed| (sealed, ""));
 
@@ -177,24 +223,28 @@ impl AccessControl {
         format!("{COOKIE_NAME}={value}; HttpOnly; SameSite=Strict{secure}{end}")
     }
 
-    fn seal(&self, AccessToken(token): AccessToken) -> Option<String> {
-        Some(hex(&self
-            .secret
-            .public_key()
-            .seal(&mut OsRng, &token)
-            .ok()?))
+    fn seal(&self, session: Session) -> Option<String> {
+        let plain = [&session.token.0[..], &session.number.to_le_bytes()].concat();
+        let sealed = self.secret.public_key().seal(&mut OsRng, &plain).ok()?;
+        Some(hex(&sealed))
     }
 
-    /// Decrypts the token in a cookie. Returns `None` unless a gateway of this cluster created the
-    /// cookie.
-    fn open(&self, cookie: &str) -> Option<AccessToken> {
+    /// Decrypts a cookie. Returns `None` unless a gateway of this cluster created it.
+    fn open(&self, cookie: &str) -> Option<Session> {
         let sealed: [u8; SEALED_SIZE] = from_hex(cookie)?;
-        Some(AccessToken(
-            self.secret.unseal(&sealed).ok()?.try_into().ok()?,
-        ))
+        let plain = self.secret.unseal(&sealed).ok()?;
+        let (token, number) = plain.split_first_chunk()?;
+        Some(Session {
+            token: AccessToken(*token),
+            number: u64::from_le_bytes(number.try_into().ok()?),
+        })
     }
 
-    /// Returns the owner of a token. The masters store only the public key derived from it.
+    fn session(&self, headers: &HeaderMap) -> Option<Session> {
+        self.open(cookie(headers)?)
+    }
+
+    /// Returns the owner of a token.
     async fn caller(&self, pool: &Pool, token: AccessToken) -> Result<TokenOwner, Problem> {
         let cached = self
             .cache
@@ -207,27 +257,8 @@ impl AccessControl {
             return Ok(caller);
         }
 
-        let key = Certificate::from_secret(token.0).public;
-        let owner = pool
-            .masters
-            .query(move |connection| Ok(connection.token_owner(key)?))
-            .await?;
-        let AccountRecord { account, keys, .. } = owner.ok_or_else(unknown)?;
-        let KeyRecord { scope, ends_at, .. } = *keys.first().ok_or_else(unknown)?;
-
-        let is_operator = account.is_operators();
-        let account = if is_operator {
-            OPERATOR.parse()?
-        } else {
-            Name::of(account)
-        };
-        let caller = TokenOwner {
-            account,
-            is_operator,
-            scope,
-            ends_at,
-            token,
-        };
+        let record = find_token(pool, token).await?.account;
+        let caller = owner_of(token, record.ok_or_else(unknown)?)?;
 
         let mut cache = self.cache.lock().expect("no panic while locked");
         if cache.len() >= CACHED_TOKENS_MAX {
@@ -236,6 +267,49 @@ impl AccessControl {
         cache.insert(token, (self.clock.now(), caller));
         Ok(caller)
     }
+}
+
+/// Asks the masters about a token. They store only the public key derived from it.
+async fn find_token(pool: &Pool, token: AccessToken) -> Result<TokenAccount, Problem> {
+    let key = Certificate::from_secret(token.0).public;
+    pool.masters
+        .query(move |connection| Ok(connection.token_owner(key)?))
+        .await
+}
+
+/// Returns the owner of a session's token; `None` if the session or the token has ended. The answer
+/// is not cached, because another gateway may just have ended the session.
+async fn session_owner(pool: &Pool, session: Session) -> Result<Option<TokenOwner>, Problem> {
+    let found = find_token(pool, session.token).await?;
+    let record = found
+        .account
+        .filter(|_| !found.ended_sessions.contains(session.number));
+    record
+        .map(|record| owner_of(session.token, record))
+        .transpose()
+}
+
+fn owner_of(token: AccessToken, record: AccountRecord) -> Result<TokenOwner, Problem> {
+    let AccountRecord { account, keys, .. } = record;
+    let KeyRecord { scope, ends_at, .. } = *keys.first().ok_or_else(unknown)?;
+
+    let is_operator = account.is_operators();
+    let account = if is_operator {
+        OPERATOR.parse()?
+    } else {
+        Name::of(account)
+    };
+    Ok(TokenOwner {
+        account,
+        is_operator,
+        scope,
+        ends_at,
+        token,
+    })
+}
+
+fn required() -> Problem {
+    Problem::new(ErrorCode::Unauthorized, "token required").hint("Create one with: zg token add")
 }
 
 fn unknown() -> Problem {
@@ -304,26 +378,25 @@ mod tests {
         let own = access([1; 32], "");
         let other = access([2; 32], "");
         let token = "ab".repeat(32);
-        let with_token = headers(&[("authorization", &format!("Bearer {token}"))]);
-        let set = own.new_cookie(&with_token);
+        let session = Session {
+            token: AccessToken([0xab; 32]),
+            number: 7,
+        };
+        let set = own.new_cookie(&HeaderMap::new(), Some(session));
         assert!(
             set.ends_with("; HttpOnly; SameSite=Strict") && !set.contains(&token),
             "{set}"
         );
         let sent = headers(&[("cookie", set.split(';').next().unwrap())]);
         let value = cookie(&sent).unwrap();
-        assert_eq!(
-            access([1; 32], "").open(value),
-            Some(AccessToken([0xab; 32]))
-        );
+        assert_eq!(access([1; 32], "").open(value), Some(session));
         assert_eq!(other.open(value), None);
         assert!(
             [&token, "", &value[2..]]
                 .iter()
                 .all(|forged| own.open(forged).is_none())
         );
-        let over_tls =
-            access([1; 32], "certificate = 'a'\nkey = 'b'").new_cookie(&HeaderMap::new());
+        let over_tls = access([1; 32], "certificate = 'a'\nkey = 'b'").no_cookie(&HeaderMap::new());
         assert_eq!(
             over_tls,
             "zg_session=; HttpOnly; SameSite=Strict; Secure; Max-Age=0"

@@ -328,24 +328,24 @@ async fn describe(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) -> Ap
 /// Sets the session cookie. Browsers need it for downloads and events, because scripts cannot add
 /// the token to these requests.
 async fn begin_session(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) -> ApiResult {
-    gateway
-        .access
-        .check_token(&gateway.pool, &headers, Scope::Read, false)
+    let Gateway { access, pool, .. } = &*gateway;
+    let caller = access
+        .check_token(pool, &headers, Scope::Read, false)
         .await?;
-    Ok(with_cookie(&gateway, &headers))
-}
+    let cookie = access.begin_session(pool, &headers, caller.token).await?;
 
-async fn end_session(State(gateway): State<Arc<Gateway>>) -> Response {
-    with_cookie(&gateway, &HeaderMap::new())
-}
-
-fn with_cookie(gateway: &Gateway, headers: &HeaderMap) -> Response {
     let mut response = StatusCode::NO_CONTENT.into_response();
-    reply::set(
-        &mut response,
-        SET_COOKIE,
-        &gateway.access.new_cookie(headers),
-    );
+    reply::set(&mut response, SET_COOKIE, &cookie);
+    Ok(response)
+}
+
+/// Ends the session. The browser loses its cookie even if the masters cannot record that.
+async fn end_session(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) -> Response {
+    let Gateway { access, pool, .. } = &*gateway;
+    let ended = access.end_session(pool, &headers).await;
+
+    let mut response = ended.map(|()| StatusCode::NO_CONTENT).into_response();
+    reply::set(&mut response, SET_COOKIE, &access.no_cookie(&headers));
     response
 }
 

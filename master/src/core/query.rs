@@ -153,6 +153,7 @@ impl Core {
                 find,
                 TokenAccount {
                     account: self.state.directory.token_owner(find.key, asker.wall),
+                    ended_sessions: self.state.directory.ended_sessions(find.key),
                 },
             ),
             AnyQuestion::ListEvents(list) => encoded(list, self.events(by, list.page)),

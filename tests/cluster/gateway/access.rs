@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::support::{Dev, Http, SOON};
+use crate::support::{Dev, Http, SOON, signal};
 
 /// Creates a token, and returns an HTTP client that uses it.
 fn with_token(dev: &Dev, arguments: &[&str]) -> Http {
@@ -226,4 +226,44 @@ fn requests_without_a_token_or_from_another_origin_are_refused() {
         before,
         "no request has submitted a job"
     );
+}
+
+/// Begins a session from a browser that has `cookie`, and returns its new cookie.
+fn sign_in(http: &Http, cookie: &str) -> String {
+    let bearer = format!("Bearer {}", http.token);
+    let headers = [("authorization", &*bearer), ("cookie", cookie)];
+    let set = http
+        .send("POST", "/session", &headers, b"")
+        .header("set-cookie");
+    set.split(';').next().expect("a cookie").to_owned()
+}
+
+#[test]
+fn signing_out_ends_that_session_for_good_and_no_other() {
+    let dev = Dev::with_gateway(1);
+    let http = Http::of_new_user(&dev, "ann");
+    let status =
+        |method, path, cookie: &str| http.send(method, path, &[("cookie", cookie)], b"").status;
+    let first = sign_in(&http, "");
+    let reloaded = sign_in(&http, &first);
+    let other_browser = sign_in(&http, "");
+    let reads =
+        || [&first, &reloaded, &other_browser].map(|cookie| status("GET", "/api/v1/jobs", cookie));
+    assert_eq!(reads(), [200, 200, 200]);
+
+    assert_eq!(status("DELETE", "/session", &reloaded), 204);
+    assert_eq!(reads(), [401, 401, 200]);
+
+    // A new process knows no more than another gateway does.
+    let old = Http::process(&dev);
+    signal(old, libc::SIGKILL);
+    dev.restart(&["master1"]);
+    dev.wait_until("the gateway is restarted", || {
+        Http::process(&dev) != old && status("GET", "/readyz", "") == 200
+    });
+    assert_eq!(reads(), [401, 401, 200]);
+
+    let again = sign_in(&http, &first);
+    assert_eq!(status("GET", "/api/v1/jobs", &again), 200);
+    assert_eq!(reads(), [401, 401, 200]);
 }

@@ -236,6 +236,10 @@ fn access_changes() -> Vec<Vec<u8>> {
             seconds: Some(60),
             note: "n".into(),
         }),
+        AccessChange::EndPageSession {
+            key: KEYS[2],
+            session: 7,
+        },
         AccessChange::AddGateway {
             url: "https://example.org/zg".into(),
         },

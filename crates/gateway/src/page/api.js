@@ -32,7 +32,9 @@ export async function signIn() {
 
 export async function signOut() {
   sessionStorage.removeItem(KEY);
-  await fetch(urlOf('/session'), { method: 'DELETE' });
+  await send('DELETE', '/session').catch((error) => {
+    alert(`The session could not be ended: ${error.message}. To end it, remove its token with: zg token remove`);
+  });
   location.reload();
 }
 

@@ -47,7 +47,9 @@ pub(super) fn check_access_change(change: &AccessChange) -> Result<(), String> {
         AccessChange::RemoveAllocator { .. }
         | AccessChange::ResumeDeletion
         | AccessChange::NoteBackup => return Ok(()),
-        AccessChange::Join { key, .. } | AccessChange::Revoke { key, .. } => *key,
+        AccessChange::Join { key, .. }
+        | AccessChange::Revoke { key, .. }
+        | AccessChange::EndPageSession { key, .. } => *key,
         AccessChange::Remove { account, .. }
         | AccessChange::SetUnixUser { account, .. }
         | AccessChange::SetBudget {

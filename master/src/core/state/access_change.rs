@@ -47,6 +47,9 @@ impl State {
                 self.recovery.backed_up_at = Some(stamp);
                 return Ok(1);
             }
+            AccessChange::EndPageSession { key, session } => {
+                return Ok(self.directory.end_session(key, session));
+            }
             AccessChange::SetAllocator(plan) => {
                 return self.directory.allocators.set(by.account(), plan, stamp);
             }

@@ -176,6 +176,7 @@ fn access_text(state: &State, change: &AccessChange) -> Option<String> {
     Some(match change {
         AccessChange::SetAllocator(_)
         | AccessChange::RemoveAllocator { .. }
+        | AccessChange::EndPageSession { .. }
         | AccessChange::SetSecret(_) => {
             return None;
         }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::Name;
 use wire::event::{JobOwner, USER_ID_FIRST};
+use wire::page_session::EndedSessions;
 use wire::record::{AccountRecord, AdmittedKey, KeyRecord};
 use wire::{AccountId, ClientKey, KeyKind, NodeId, Role, Scope, WallTime};
 
@@ -87,6 +88,7 @@ enum KeyUse {
         /// Expiry time; `None` = never.
         ends_at: Option<WallTime>,
         note: String,
+        ended_sessions: EndedSessions,
     },
     Revoked,
 }
@@ -131,7 +133,7 @@ struct DirectoryAccount {
 }
 
 /// The account of the gateways. Outside the ledger, its only extra rights are to look up the owner
-/// of a token, and to record their addresses.
+/// of a token, to end sessions of the web page, and to record their addresses.
 pub fn gateway_account() -> AccountId {
     ledger::GATEWAY_ACCOUNT.parse().expect("it is a valid name")
 }
@@ -526,6 +528,28 @@ impl AccountDirectory {
         })
     }
 
+    /// The sessions of the web page that were begun with a token, and have ended.
+    pub fn ended_sessions(&self, key: ClientKey) -> EndedSessions {
+        if let Some(KeyUse::Token { ended_sessions, .. }) =
+            self.keys.get(&key).map(|key| &key.usage)
+        {
+            ended_sessions.clone()
+        } else {
+            EndedSessions::default()
+        }
+    }
+
+    /// Ends a session of the web page. Those of a token that is gone have ended with it.
+    pub(super) fn end_session(&mut self, key: ClientKey, session: u64) -> u64 {
+        if let Some(KeyUse::Token { ended_sessions, .. }) =
+            self.keys.get_mut(&key).map(|key| &mut key.usage)
+        {
+            ended_sessions.insert(session).into()
+        } else {
+            0
+        }
+    }
+
     pub fn records(&self) -> impl Iterator<Item = AccountRecord> + '_ {
         self.accounts
             .keys()
@@ -602,6 +626,7 @@ impl ListedKey {
                 scope,
                 ends_at,
                 note,
+                ..
             } => Some(KeyRecord {
                 kind: KeyKind::Token,
                 scope: *scope,

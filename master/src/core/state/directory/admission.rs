@@ -2,6 +2,7 @@
 
 use ledger::Name;
 use wire::change::{NewInvitation, NewToken};
+use wire::page_session::EndedSessions;
 use wire::record::AdmittedKey;
 use wire::{AccountId, ClientKey, NodeId, Role, WallTime};
 
@@ -137,6 +138,7 @@ impl AccountDirectory {
             scope,
             ends_at,
             note,
+            ended_sessions: EndedSessions::default(),
         };
         self.keys.insert(
             key,
