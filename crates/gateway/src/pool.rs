@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use client::{Cluster, Connection};
+use ledger::Name;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -25,11 +26,14 @@ use crate::token::{AccessToken, TokenOwner};
 
 /// Maximum number of tokens whose connections are kept open.
 const TOKENS_MAX: usize = 64;
+/// The same for one account other than the operators.
+const TOKENS_PER_ACCOUNT_MAX: usize = 4;
 /// Maximum number of queries that wait for each kind of shared connection.
 const QUEUE_MAX: usize = 256;
-/// Concurrency limits for one token.
+/// Concurrency limits. The tokens of an account share its transfers and event streams, because it
+/// can create many tokens.
 struct TokenLimits {
-    /// Shared connections of each kind.
+    /// Shared connections of each kind, for one token.
     connections: usize,
     /// Transfers, each with a connection of its own.
     transfers: usize,
@@ -171,7 +175,7 @@ impl Pool {
 /// authorize them like any other client. The gateway itself has no access to the data of accounts.
 pub struct TokenPools {
     cluster: Cluster,
-    pools: Mutex<BTreeMap<AccessToken, Pool>>,
+    pools: Mutex<BTreeMap<(Name, AccessToken), Pool>>,
 }
 
 impl TokenPools {
@@ -184,16 +188,36 @@ impl TokenPools {
 
     pub fn of(&self, caller: &TokenOwner) -> Pool {
         let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
-        if pools.len() >= TOKENS_MAX && !pools.contains_key(&caller.token) {
+        let key = (caller.account, caller.token);
+        if let Some(pool) = pools.get(&key) {
+            return pool.clone();
+        }
+        if pools.len() >= TOKENS_MAX {
             pools.retain(|_, pool| pool.is_busy());
         }
+
         let limits = if caller.is_operator {
             &OPERATORS
         } else {
             &OTHERS
         };
-        let open = || Pool::with_limits(self.cluster.with_token(caller.token.0), limits);
-        pools.entry(caller.token).or_insert_with(open).clone()
+        let mut pool = Pool::with_limits(self.cluster.with_token(caller.token.0), limits);
+
+        let keys = pools.keys().copied();
+        let of_account: Vec<_> = keys
+            .filter(|(account, _)| *account == caller.account)
+            .collect();
+        if let Some(other) = of_account.first() {
+            pool.transfers = pools[other].transfers.clone();
+            pool.event_streams = pools[other].event_streams.clone();
+            // The open requests of that token go on, and its next one gets new connections.
+            if of_account.len() >= TOKENS_PER_ACCOUNT_MAX && !caller.is_operator {
+                pools.remove(other);
+            }
+        }
+
+        pools.insert(key, pool.clone());
+        pool
     }
 }
 

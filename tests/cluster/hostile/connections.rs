@@ -116,3 +116,30 @@ fn silent_connections_lock_nobody_out_of_a_gateway_and_are_closed() {
         assert_eq!(stream.read(&mut [0]).expect("it is closed"), 0);
     }
 }
+
+#[test]
+fn more_tokens_give_an_account_no_more_of_a_gateway() {
+    let dev = Dev::with_gateway(1);
+    let mal = Http::of_new_user(&dev, "mal");
+    let mut streams = Vec::new();
+    let mut is_served = |token: &str| {
+        let mut stream = TcpStream::connect(&mal.address).expect("it listens");
+        let headers = format!("host: {}\r\nauthorization: Bearer {token}", mal.address);
+        let request = "GET /api/v1/events HTTP/1.0\r\naccept: text/event-stream";
+        write!(stream, "{request}\r\n{headers}\r\n\r\n").expect("sent");
+
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).expect("it answers");
+        streams.push(stream);
+        status.ends_with(b"200")
+    };
+
+    let mut served = 0;
+    for _ in 0..10 {
+        let token = dev.zg_as("mal", &["token", "add", "read"]);
+        let token = token.expect_success().text();
+        served += (0..4).filter(|_| is_served(token.trim())).count();
+    }
+    assert_eq!(served, 32);
+    assert!(is_served(&Http::of(&dev).token));
+}
