@@ -1,7 +1,8 @@
 //! Programs are isolated in a sandbox, whether the worker runs as root or as an ordinary user.
 
+use std::ffi::CString;
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::fs::{PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
 use crate::site::slot_dir::{EXECUTABLE, SlotDir, end, failure, install, run, started, string};
@@ -96,6 +97,11 @@ impl Sandboxed {
         }
     }
 
+    /// The path on the machine of a file in the slot's directory.
+    fn path(&self, name: &str) -> CString {
+        string(self.dir.path(name).as_os_str().as_encoded_bytes())
+    }
+
     /// Runs a script that must succeed, and returns its output.
     fn run(&mut self, start: StartProgram) -> String {
         let ended = run(&mut self.slot, start);
@@ -141,8 +147,7 @@ fn a_program_finds_neither_keys_nor_other_processes_nor_other_slots(mut sandboxe
 
 test_at_both_levels!(no_path_leads_out_through_the_open_files_of_the_slot);
 fn no_path_leads_out_through_the_open_files_of_the_slot(mut sandboxed: Sandboxed) {
-    std::os::unix::fs::symlink("/proc/self/fd", sandboxed.dir.path("zg/out/link"))
-        .expect("created");
+    symlink("/proc/self/fd", sandboxed.dir.path("zg/out/link")).expect("created");
     for from in ["/proc/self/fd", "/proc/1/fd", "/dev/fd", "/zg/out/link"] {
         for number in 3..20 {
             let start = sandboxed.script("true");
@@ -167,6 +172,124 @@ fn no_path_leads_out_through_the_open_files_of_the_slot(mut sandboxed: Sandboxed
         "ptmx\n",
         "no foreign terminal and no disk is visible"
     );
+}
+
+test_at_both_levels!(no_interpreter_is_found_through_the_open_files_of_the_slot);
+fn no_interpreter_is_found_through_the_open_files_of_the_slot(mut sandboxed: Sandboxed) {
+    install(
+        Path::new("/bin/echo"),
+        &sandboxed.dir.path("keys/echo"),
+        0o755,
+    );
+    let hidden = sandboxed.dir.path("keys/echo");
+
+    for number in 3..20 {
+        let text = format!("#!/proc/1/fd/{number}{}\n", hidden.display());
+        sandboxed.dir.file("zg/work/script", &text, 0o755);
+        let start = StartProgram {
+            program: string("./script"),
+            ..sandboxed.script("true")
+        };
+        failure(&mut sandboxed.slot, start);
+    }
+}
+
+test_at_both_levels!(the_search_for_a_program_reveals_no_hidden_file);
+fn the_search_for_a_program_reveals_no_hidden_file(mut sandboxed: Sandboxed) {
+    let keys = sandboxed.dir.path("keys");
+    for number in 3..20 {
+        let search = format!("PATH=/proc/self/fd/{number}{}", keys.display());
+        let start = StartProgram {
+            program: string("secret"),
+            variables: vec![string(search)],
+            ..sandboxed.script("true")
+        };
+        let (exit_code, message) = failure(&mut sandboxed.slot, start);
+        assert_eq!(exit_code, 127, "{message}");
+    }
+}
+
+test_at_both_levels!(standard_input_is_a_file_that_cannot_be_changed);
+fn standard_input_is_a_file_that_cannot_be_changed(mut sandboxed: Sandboxed) {
+    let start = StartProgram {
+        stdin_files: Some(sandboxed.path("job")),
+        stdin: string("work/a.txt"),
+        ..sandboxed.script("cat; echo b > /dev/stdin; cat /dev/stdin; readlink /proc/self/fd/0")
+    };
+    assert_eq!(sandboxed.run(start), "a\na\n/work/a.txt\n");
+
+    let start = StartProgram {
+        stdin_files: Some(sandboxed.path("job")),
+        stdin: string("work"),
+        ..sandboxed.script("true")
+    };
+    let (_, message) = failure(&mut sandboxed.slot, start);
+    assert!(message.contains("Is a directory"), "{message}");
+}
+
+test_at_both_levels!(a_stream_cannot_be_a_file_that_the_sandbox_hides);
+fn a_stream_cannot_be_a_file_that_the_sandbox_hides(mut sandboxed: Sandboxed) {
+    let shared = tempfile::NamedTempFile::new_in("/dev/shm").expect("made");
+    fs::set_permissions(&shared, fs::Permissions::from_mode(0o666)).expect("it is ours");
+    symlink("/proc/1/cmdline", sandboxed.dir.path("link")).expect("linked");
+    let hidden = [
+        sandboxed.path("keys/secret"),
+        sandboxed.path("keys/new"),
+        sandboxed.path("link"),
+        string(format!("/proc/{}/cmdline", std::process::id())),
+        string("/proc/self/environ"),
+        string("/proc/self/comm"),
+        string(shared.path().as_os_str().as_encoded_bytes()),
+    ];
+
+    for path in hidden {
+        let reads = StartProgram {
+            stdin_file: Some(path.clone()),
+            ..sandboxed.script("true")
+        };
+        let writes = StartProgram {
+            stdout_file: Some(path),
+            ..sandboxed.script("true")
+        };
+        for start in [reads, writes] {
+            let (_, message) = failure(&mut sandboxed.slot, start);
+            assert!(message.contains("Permission denied"), "{message}");
+        }
+    }
+    assert!(!sandboxed.dir.path("keys/new").exists());
+}
+
+test_at_both_levels!(a_stream_below_tmp_is_a_file_of_the_machine);
+fn a_stream_below_tmp_is_a_file_of_the_machine(mut sandboxed: Sandboxed) {
+    let start = StartProgram {
+        stdin_file: Some(sandboxed.path("job/work/a.txt")),
+        stdout_file: Some(sandboxed.path("log")),
+        stderr_file: Some(string("/dev/null")),
+        ..sandboxed.script("cat")
+    };
+    sandboxed.run(start);
+
+    let log = fs::read_to_string(sandboxed.dir.path("log")).expect("it is there");
+    assert_eq!(log, "a\n");
+}
+
+test_at_both_levels!(a_link_below_tmp_leads_to_the_view_of_the_sandbox);
+fn a_link_below_tmp_leads_to_the_view_of_the_sandbox(mut sandboxed: Sandboxed) {
+    symlink("/", sandboxed.dir.path("root")).expect("linked");
+    let script = "set -- proc/[0-9]*; echo $#; ls -A .host dev/shm";
+    let start = StartProgram {
+        directory: sandboxed.path("root"),
+        ..sandboxed.script(script)
+    };
+    assert_eq!(sandboxed.run(start), "2\n.host:\n\ndev/shm:\n");
+
+    symlink("/proc", sandboxed.dir.path("proc")).expect("linked");
+    let start = StartProgram {
+        directory: sandboxed.path("proc"),
+        ..sandboxed.script("true")
+    };
+    let (_, message) = failure(&mut sandboxed.slot, start);
+    assert!(message.contains("Permission denied"), "{message}");
 }
 
 test_at_both_levels!(inputs_are_in_the_working_directory_and_changes_stay_in_the_slot);

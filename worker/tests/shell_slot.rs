@@ -92,7 +92,8 @@ fn a_program_that_cannot_be_executed_fails_with_126_and_a_reason() {
     );
 
     let mut start = dir.program("/bin/true", &[]);
-    start.stdin = string("/no/such/input");
+    start.stdin_files = Some(string("/"));
+    start.stdin = string("no/such/input");
     let (exit_code, message) = failure(&mut slot, start);
     assert_eq!(
         (exit_code, message.contains("standard input")),
@@ -290,7 +291,9 @@ fn a_program_uses_only_the_cpus_that_it_was_given() {
 fn standard_input_comes_from_its_file() {
     let (mut dir, mut slot) = (SlotDir::new(), a_slot());
     let mut start = dir.program("/bin/cat", &[]);
-    start.stdin = string(dir.file("input", "given", 0o644).as_os_str().as_bytes());
+    dir.file("input", "given", 0o644);
+    start.stdin_files = Some(string(dir.directory.path().as_os_str().as_bytes()));
+    start.stdin = string("input");
     assert_eq!(run(&mut slot, start).end, RunEnd::Code(0));
     assert_eq!(dir.stdout(), b"given");
 }

@@ -21,11 +21,7 @@ fn as_path(path: &CStr) -> &Path {
 
 /// Opens the file of `--host-stdin`.
 pub(crate) fn open_input(sandbox: &Sandbox, path: &CStr) -> Result<OwnedFd, Errno> {
-    let file = sandbox.open_for_job(as_path(path), OFlags::RDONLY)?;
-    // The descriptor of a directory would lead out of the sandbox.
-    if FileType::from_raw_mode(rustix::fs::fstat(&file)?.st_mode).is_dir() {
-        return Err(Errno::ISDIR);
-    }
+    let file = sandbox.open_stream(as_path(path), OFlags::RDONLY)?;
     rustix::fs::fcntl_setfl(&file, OFlags::empty())?;
     Ok(file)
 }
@@ -38,7 +34,7 @@ pub(crate) fn open_output(
 ) -> Result<OwnedFd, Errno> {
     let own_umask =
         rustix::process::umask(Mode::from_raw_mode(start.umask.unwrap_or(UMASK_DEFAULT)));
-    let opened = sandbox.open_for_job(
+    let opened = sandbox.open_stream(
         as_path(path),
         OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND,
     );
@@ -47,7 +43,6 @@ pub(crate) fn open_output(
 
     let found = rustix::fs::fstat(&file)?;
     let kind = FileType::from_raw_mode(found.st_mode);
-    // Not with O_TRUNC, which would act before the sandbox has refused a file that it hides.
     if start.truncates && kind.is_file() && found.st_size > 0 {
         rustix::fs::ftruncate(&file, 0)?;
     }

@@ -25,6 +25,7 @@ mod foreign;
 mod grace;
 pub mod group;
 mod host_file;
+mod input;
 mod ipc;
 mod link;
 mod mount_point;

@@ -70,7 +70,8 @@ pub struct StartProgram {
     /// The working directory that the program sees; must exist.
     #[bilrost(tag(5), encoding(CText))]
     pub directory: CString,
-    /// A file to read, or `/dev/null`. With `stdin_files`, a path relative to that directory.
+    /// The path of standard input in `stdin_files`; without those, the program reads `/dev/null`.
+    /// For a session, its pipe or terminal.
     #[bilrost(tag(6), encoding(CText))]
     pub stdin: CString,
     /// The spool file for standard output.

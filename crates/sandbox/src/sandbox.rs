@@ -27,6 +27,8 @@
 //! only their own id. Programs must not keep these privileges: with `CAP_SYS_ADMIN` they could
 //! uncover `/.host`.
 
+mod machine;
+
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, OsStr};
 use std::fs;
@@ -44,20 +46,21 @@ use rustix::mount::{
 };
 use rustix::process::{Pid, Signal, set_parent_process_death_signal};
 use rustix::thread::{
-    CapabilitySet, UnshareFlags, remove_capability_from_bounding_set, set_no_new_privs,
-    unshare_unsafe,
+    CapabilitySet, UnshareFlags, capabilities, remove_capability_from_bounding_set,
+    set_capabilities, set_no_new_privs, unshare_unsafe,
 };
 use wire::SandboxLevel;
 use wire::job::as_path;
 
 use crate::credentials::{AsUser, CLUSTER_USER_NAME, Credentials};
 use crate::directory_state::{DirState, Snapshot, directory_state};
+use crate::input::InputDirectory;
 use crate::ipc::{QueueDirectory, has_ipc_objects};
 use crate::mount_point::{self, MountPoints};
 use crate::pack::{PackFiles, PackOrder, WorkingDirectory};
-use crate::path::{PRIVATE, SLOT, descriptor_path, failed, is_directory, open_in_root, open_path};
+use crate::path::{PRIVATE, SLOT, descriptor_path, failed, is_directory, open_path};
 use crate::protocol::{ShownDirectory, SlotSettings, StartProgram};
-use crate::root::{HOST, cover, make_root, mount_in_memory, unshare};
+use crate::root::{cover, make_root, mount_in_memory, unshare};
 
 /// The user database, in the order of `Credentials::added_to`.
 pub const USER_FILES: [&str; 2] = ["/etc/passwd", "/etc/group"];
@@ -218,53 +221,9 @@ impl Sandbox {
         }
     }
 
-    /// Opens a path of the machine that a job has named. The caller has taken on the job's user.
-    /// The call does not wait for a pipe or a lease, and follows no link to the open files of a
-    /// process.
-    pub(crate) fn open_for_job(&self, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
-        let flags = flags | OFlags::CLOEXEC;
-        let flags = if flags.contains(OFlags::PATH) {
-            flags
-        } else {
-            flags | OFlags::NONBLOCK | OFlags::NOCTTY
-        };
-        let mode = Mode::from_raw_mode(if flags.contains(OFlags::CREATE) {
-            0o666
-        } else {
-            0
-        });
-
-        let opened = match &self.host {
-            Some(host) => open_in_root(host, path, flags, mode)?,
-            None => openat2(CWD, path, flags, mode, ResolveFlags::NO_MAGICLINKS)?,
-        };
-        if self.hides(&opened) {
-            Err(Errno::ACCESS)
-        } else {
-            Ok(opened)
-        }
-    }
-
-    /// Opens a path below a directory of inputs. The job has chosen the links in there, so none is
-    /// followed.
-    pub(crate) fn open_input(
-        &self,
-        files: &CStr,
-        path: &CStr,
-        flags: OFlags,
-    ) -> Result<OwnedFd, Errno> {
-        let files = rustix::fs::open(
-            &*self.host_path(files),
-            OFlags::PATH | OFlags::CLOEXEC,
-            Mode::empty(),
-        )?;
-        openat2(
-            files,
-            path,
-            flags | OFlags::CLOEXEC,
-            Mode::empty(),
-            ResolveFlags::NO_SYMLINKS | ResolveFlags::BENEATH,
-        )
+    /// False at level `none`, where programs see the whole machine.
+    pub(crate) fn confines(&self) -> bool {
+        self.host.is_some()
     }
 
     /// Opens the files that the packer starts with.
@@ -294,7 +253,7 @@ impl Sandbox {
             slot,
             container,
             inputs,
-            is_in_sandbox: self.host.is_some(),
+            is_in_sandbox: self.confines(),
         })
     }
 
@@ -485,9 +444,8 @@ impl Sandbox {
         user: Option<&Credentials>,
     ) -> io::Result<()> {
         let source = match &shown.files {
-            Some(files) => {
-                self.open_input(files, &shown.source, OFlags::PATH | OFlags::DIRECTORY)?
-            }
+            Some(files) => InputDirectory::open(&self.host_path(files))?
+                .open_below(&shown.source, OFlags::PATH | OFlags::DIRECTORY)?,
             None => open_path(as_path(shown.source.to_bytes()))?,
         };
 
@@ -559,16 +517,13 @@ impl Sandbox {
     /// starts.
     fn show_below_tmp(&mut self, directory: &Path, user: Option<&Credentials>) -> io::Result<bool> {
         let acting = AsUser::of(user)?;
-        let found = match self.open_for_job(directory, OFlags::PATH | OFlags::DIRECTORY) {
+        let (found, real) = match self.open_directory(directory) {
             Ok(found) => found,
             // In the sandbox, the directory would seem to be missing.
             Err(Errno::ACCESS) if below_tmp(directory).is_some() => {
                 return Err(failed("enter", directory.display(), Errno::ACCESS));
             }
             Err(_) => return Ok(false),
-        };
-        let Some(real) = path_on_machine(&found) else {
-            return Ok(false);
         };
         // A link elsewhere may lead to a directory below `/tmp`.
         let Some(below) = below_tmp(directory).or_else(|| below_tmp(&real)) else {
@@ -601,12 +556,6 @@ impl Sandbox {
             cover(&at.join(path))?;
         }
         Ok(true)
-    }
-
-    /// True if this open file of the machine is one that programs must not see.
-    fn hides(&self, file: &OwnedFd) -> bool {
-        path_on_machine(file)
-            .is_some_and(|path| self.hidden.iter().any(|hidden| path.starts_with(hidden)))
     }
 
     /// Removes all mounts of the current view.
@@ -716,11 +665,16 @@ impl Sandbox {
     }
 }
 
-/// Returns the path on the machine of a file that was opened through `HOST`. Returns `None` for
-/// other files, which programs can see anyway.
-fn path_on_machine(file: &OwnedFd) -> Option<PathBuf> {
-    let path = fs::read_link(descriptor_path(file)).ok()?;
-    Some(Path::new("/").join(path.strip_prefix(HOST).ok()?))
+/// Gives up the capabilities of the slot process that its programs must not have. A new process
+/// calls this before `execve`, which finds an interpreter with the caller's rights: with them,
+/// `/proc/1/fd` would lead out of the sandbox.
+pub(crate) fn drop_capabilities() -> Result<(), Errno> {
+    let mut sets = capabilities(None)?;
+    for capability in DROPPED {
+        sets.effective.remove(*capability);
+        sets.permitted.remove(*capability);
+    }
+    set_capabilities(None, sets)
 }
 
 fn open_pids() -> Option<(fs::File, u32)> {

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::ptr;
 
 use libc::{c_char, c_int, c_void, pid_t};
-use rustix::fs::{Access, CWD, Mode, OFlags, ResolveFlags, access, openat2};
+use rustix::fs::{Access, CWD, FileType, Mode, OFlags, ResolveFlags, access, fstat, openat2};
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 use rustix::process::{Pid, WaitOptions, fchdir, setpgid, setsid, waitpid};
 use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
@@ -24,6 +24,7 @@ use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
 use crate::container::{ContainerLaunch, LaunchStep, last_errno};
 use crate::link::{WORKER_EXECUTABLE, WORKER_NAME};
 use crate::protocol::{StartError, StartProgram};
+use crate::sandbox::{Sandbox, drop_capabilities};
 
 /// Search path if the environment has no `PATH`; as in glibc.
 const PATH_DEFAULT: &[u8] = b"/bin:/usr/bin";
@@ -64,6 +65,7 @@ impl Launcher {
         &self,
         start: &StartProgram,
         files: &[OwnedFd; 3],
+        sandbox: &Sandbox,
     ) -> Result<pid_t, StartError> {
         let program = find_program(start)?;
         let arguments = pointers(start.arguments.iter().map(CString::as_c_str));
@@ -87,11 +89,8 @@ impl Launcher {
             });
         }
 
-        let directory =
-            open_plain(CWD, &start.directory, OFlags::DIRECTORY).map_err(|errno| match errno {
-                Errno::LOOP => not_startable("cannot enter", &start.directory, errno),
-                errno => explain(start, errno),
-            })?;
+        let directory = open_plain(CWD, &start.directory, OFlags::DIRECTORY)
+            .map_err(|errno| not_startable("cannot enter", &start.directory, errno))?;
         // The worker's own executable is started through such a link, and is safe to expose.
         let is_own = program.to_bytes() == WORKER_EXECUTABLE.as_bytes();
         if !is_own && let Err(Errno::LOOP) = open_plain(&directory, &program, OFlags::empty()) {
@@ -110,6 +109,7 @@ impl Launcher {
                 directory,
                 has_terminal,
                 umask,
+                is_confined: sandbox.confines(),
                 errno: None,
             }
             .spawn()
@@ -154,6 +154,7 @@ impl Launcher {
             directory,
             has_terminal: false,
             umask: None,
+            is_confined: false,
             errno: None,
         }
         .spawn()
@@ -170,6 +171,8 @@ struct NewProcess<'a> {
     directory: &'a OwnedFd,
     has_terminal: bool,
     umask: Option<u32>,
+    /// True in a sandbox.
+    is_confined: bool,
     /// Set by the new process if it fails.
     errno: Option<Errno>,
 }
@@ -234,6 +237,10 @@ impl NewProcess<'_> {
             rustix::process::umask(Mode::from_raw_mode(umask));
         }
 
+        if self.is_confined {
+            drop_capabilities()?;
+        }
+
         // SAFETY: this process has its own copy of the descriptors, and uses none of them again.
         // `sigemptyset` overwrites the zeroed mask. The strings outlive the call, and both lists
         // end in a null pointer.
@@ -262,6 +269,13 @@ fn open_plain(at: impl AsFd, path: &CStr, flags: OFlags) -> Result<OwnedFd, Errn
     openat2(&at, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS)
 }
 
+/// True for a regular file that `open_plain` reaches.
+fn is_plain_file(path: &CStr) -> bool {
+    open_plain(CWD, path, OFlags::empty())
+        .and_then(fstat)
+        .is_ok_and(|found| FileType::from_raw_mode(found.st_mode).is_file())
+}
+
 /// Returns the path of the program: as given if it contains a slash, otherwise the first match in
 /// the run's `PATH`.
 fn find_program(start: &StartProgram) -> Result<Cow<'_, CStr>, StartError> {
@@ -280,11 +294,11 @@ fn find_program(start: &StartProgram) -> Result<Cow<'_, CStr>, StartError> {
         let directory = Path::new(OsStr::from_bytes(start.directory.as_bytes()))
             .join(OsStr::from_bytes(directory));
         let path = directory.join(OsStr::from_bytes(name));
-        if name.is_empty() || !path.is_file() {
-            continue;
-        }
         let path = CString::new(path.into_os_string().into_encoded_bytes())
             .expect("made of strings without NUL");
+        if name.is_empty() || !is_plain_file(&path) {
+            continue;
+        }
         if access(path.as_c_str(), Access::EXEC_OK).is_ok() {
             return Ok(Cow::Owned(path));
         }
@@ -297,13 +311,8 @@ fn find_program(start: &StartProgram) -> Result<Cow<'_, CStr>, StartError> {
 fn explain(start: &StartProgram, errno: Errno) -> StartError {
     let directory = Path::new(OsStr::from_bytes(start.directory.as_bytes()));
     // Changing the directory and executing the program fail with the same error numbers.
-    match std::fs::metadata(directory) {
-        Ok(metadata) if metadata.is_dir() => (),
-        Ok(_) => return not_startable("cannot enter", &start.directory, Errno::NOTDIR),
-        Err(error) => {
-            let errno = Errno::from_io_error(&error).unwrap_or(errno);
-            return not_startable("cannot enter", &start.directory, errno);
-        }
+    if let Err(errno) = open_plain(CWD, &start.directory, OFlags::DIRECTORY) {
+        return not_startable("cannot enter", &start.directory, errno);
     }
 
     let mut error = not_startable("cannot run", &start.program, errno);

@@ -25,6 +25,15 @@ pub const MOUNTS_MAX: usize = 256;
 const SYSTEM_DIRECTORIES: [&str; 9] = [
     "/bin", "/sbin", "/usr", "/etc", "/proc", "/sys", "/dev", "/zg", "/.host",
 ];
+/// The directories of the system's programs and libraries.
+const SOFTWARE_DIRECTORIES: [&str; 6] = [
+    "/usr",
+    "/bin",
+    "/sbin",
+    "/lib",
+    "/lib64",
+    "/etc/alternatives",
+];
 /// Directories that cannot be covered, although those below them can.
 const SHARED_DIRECTORIES: [&str; 6] = ["/", "/tmp", "/var", "/var/tmp", "/opt", "/run"];
 
@@ -213,17 +222,26 @@ impl Project {
             }
         }
 
-        match self
-            .interpreters
-            .iter()
-            .find(|python| !is_of_system(as_path(&python.path)))
-        {
-            Some(python) => Err(format!(
-                "'{}' is not a file of the system",
-                crate::bytes_text(&python.path)
-            )),
-            None => Ok(()),
+        self.interpreters.iter().try_for_each(SystemPython::check)
+    }
+}
+
+impl SystemPython {
+    /// A worker looks for the interpreter outside any sandbox, and reports what it finds.
+    fn check(&self) -> Result<(), String> {
+        if !is_system_software(as_path(&self.path)) {
+            return Err(format!(
+                "'{}' is not a program of the system",
+                crate::bytes_text(&self.path)
+            ));
         }
+        if self.version.contains('/') {
+            return Err(format!(
+                "'{}' is not a version of Python, such as 3.11",
+                self.version
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -248,6 +266,15 @@ pub fn is_of_system(path: &Path) -> bool {
         .any(|directory| path.starts_with(directory));
     (is_library || is_listed || is_lock)
         && !path.components().any(|name| name == Component::ParentDir)
+}
+
+/// True for a path among the programs and libraries of the operating system, which every sandbox
+/// shows.
+pub fn is_system_software(path: &Path) -> bool {
+    let is_listed = SOFTWARE_DIRECTORIES
+        .iter()
+        .any(|directory| path.starts_with(directory));
+    is_listed && is_of_system(path)
 }
 
 /// True if a job may show its own files at this path. The sandbox itself depends on the others.
@@ -281,6 +308,33 @@ mod tests {
         for path in refused.split(' ') {
             assert!(!can_be_covered(Path::new(path)), "{path}");
         }
+    }
+
+    #[test]
+    fn an_interpreter_cannot_name_other_files_of_the_worker() {
+        let is_accepted = |path: &str, version: &str| {
+            let python = SystemPython {
+                path: path.into(),
+                version: version.into(),
+            };
+            let project = Project {
+                interpreters: vec![python],
+                ..Project::default()
+            };
+            project.check().is_ok()
+        };
+
+        assert!(is_accepted("/usr/bin/python3", "3.11"));
+        assert!(is_accepted("/etc/alternatives/python3", "3.13t"));
+        for path in [
+            "/proc/1/root/home/bob",
+            "/dev/fd/3",
+            "/etc/ssl/private/k",
+            "/usr/../root",
+        ] {
+            assert!(!is_accepted(path, "3.11"), "{path}");
+        }
+        assert!(!is_accepted("/usr/bin/env", "3/../../../home/bob"));
     }
 
     #[test]

@@ -6,7 +6,8 @@ use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 
 use libc::pid_t;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{FileType, Mode, OFlags, fstat};
+use rustix::io::Errno;
 use rustix::process::{Gid, Uid};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
@@ -15,6 +16,7 @@ use crate::clock::now;
 use crate::credentials::AsUser;
 use crate::group::OomScore;
 use crate::host_file::{self, ErrorFile};
+use crate::input::InputDirectory;
 use crate::outcome::Usage;
 use crate::protocol::{ENGINE_AWAY, SlotReport, StartError, StartProgram};
 use crate::sandbox::Sandbox;
@@ -103,14 +105,10 @@ impl SlotProcess {
             })?;
         self.use_cpus(start).map_err(in_slot)?;
         self.streams.begin(start.output_size_max).map_err(in_slot)?;
-        let mut stdin = self.open_stdin(start)?;
+        let stdin = self.open_stdin(start)?;
 
         let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
         let acting = AsUser::of(start.user.as_ref()).map_err(as_user)?;
-        if let Some(file) = &start.stdin_file {
-            stdin = host_file::open_input(&self.sandbox, file)
-                .map_err(|errno| not_startable("cannot read standard input from", file, errno))?;
-        }
         let files = [
             stdin,
             self.open_output(start, "output", &start.stdout, start.stdout_file.as_deref())?,
@@ -123,23 +121,38 @@ impl SlotProcess {
         self.is_exposed = user.is_none();
         OomScore::start_first_victim(self.oom_score.as_ref(), || {
             let _acting = AsUser::of(user).map_err(as_user)?;
-            self.launcher.launch(start, &files)
+            self.launcher.launch(start, &files, &self.sandbox)
         })
     }
 
-    /// Opens the standard input that the worker has provided.
+    /// Opens standard input: a file of the machine, an input, or `/dev/null`.
     fn open_stdin(&self, start: &StartProgram) -> Result<OwnedFd, StartError> {
-        let what = "cannot read standard input from";
-        match &start.stdin_files {
-            Some(files) => self
-                .sandbox
-                .open_input(files, &start.stdin, OFlags::RDONLY)
-                .map_err(|errno| not_startable(what, &start.stdin, errno)),
-            None if start.stdin.to_bytes() == b"/dev/null" => {
-                self.null.try_clone().map_err(in_slot)
-            }
-            None => open(what, &self.sandbox, &start.stdin, OFlags::RDONLY),
+        let (path, opened) = match (&start.stdin_file, &start.stdin_files) {
+            (Some(path), _) => (path, self.open_host_stdin(start, path)),
+            (None, Some(files)) => (&start.stdin, self.open_input(start, files)),
+            (None, None) => return self.null.try_clone().map_err(in_slot),
+        };
+        opened
+            .and_then(refuse_directory)
+            .map_err(|errno| not_startable("cannot read standard input from", path, errno))
+    }
+
+    fn open_host_stdin(&self, start: &StartProgram, path: &CStr) -> Result<OwnedFd, Errno> {
+        let _acting = AsUser::of(start.user.as_ref())?;
+        host_file::open_input(&self.sandbox, path)
+    }
+
+    /// Opens `start.stdin` in the directory of inputs `files`.
+    fn open_input(&self, start: &StartProgram, files: &CStr) -> Result<OwnedFd, Errno> {
+        let mut directory = InputDirectory::open(&self.sandbox.host_path(files))?;
+        // Other programs see the whole machine anyway, or get a pipe from a Docker Engine.
+        if self.sandbox.confines() || start.container.is_some() {
+            directory = directory.detach()?;
         }
+
+        // The user that an image asks for does not own the inputs.
+        let _acting = AsUser::of(start.user.as_ref().filter(|_| !start.is_runtime))?;
+        directory.open_below(&start.stdin, OFlags::RDONLY)
     }
 
     /// Opens standard output or error: the job's own `file`, or else a pipe to `spool`. The caller
@@ -244,7 +257,7 @@ impl SlotProcess {
 
         let launch = || {
             let _acting = AsUser::of(user).map_err(as_user)?;
-            launcher.launch(start, &files)
+            launcher.launch(start, &files, &self.sandbox)
         };
         OomScore::start_first_victim(self.oom_score.as_ref(), launch).inspect_err(|error| {
             // If the client has disconnected, the message is lost.
@@ -261,7 +274,16 @@ fn in_slot(error: io::Error) -> StartError {
     }
 }
 
-/// Opens a file that the worker has provided for a standard stream.
+/// A program could open paths relative to the descriptor of a directory, so it never gets one.
+fn refuse_directory(file: OwnedFd) -> Result<OwnedFd, Errno> {
+    if FileType::from_raw_mode(fstat(&file)?.st_mode).is_dir() {
+        Err(Errno::ISDIR)
+    } else {
+        Ok(file)
+    }
+}
+
+/// Opens a pipe or a terminal that the worker has made for a session.
 fn open(what: &str, sandbox: &Sandbox, path: &CStr, flags: OFlags) -> Result<OwnedFd, StartError> {
     let flags = flags | OFlags::CLOEXEC | OFlags::NOCTTY | OFlags::NOFOLLOW;
     rustix::fs::open(&*sandbox.host_path(path), flags, Mode::empty())

@@ -13,7 +13,10 @@ use client::escape::quoted;
 use client::quantity::size_text;
 use client::report::Failure;
 use client::{FileSet, JobRequest, LinkRule, WalkRules};
-use wire::job::{FilePlace, MountKind, SystemPython, WORK_DIRECTORY, can_be_covered, is_of_system};
+use wire::job::{
+    FilePlace, MountKind, SystemPython, WORK_DIRECTORY, can_be_covered, is_of_system,
+    is_system_software,
+};
 
 use super::folder::{DEFAULT_SIZE_MAX, FolderFiles, add_sources, is_apart, is_cluster};
 use super::named::NamedPaths;
@@ -288,8 +291,12 @@ impl<'a> SoftwareSet<'a> {
         let outside = links.take(40).find(|path| !path.starts_with(venv));
         let path = outside.unwrap_or_else(|| home.join(format!("python{version}")));
         let real = path.canonicalize().unwrap_or_else(|_| path.clone());
-        if is_of_system(&real) {
-            let path = if is_of_system(&path) { path } else { real };
+        if is_system_software(&real) {
+            let path = if is_system_software(&path) {
+                path
+            } else {
+                real
+            };
             self.interpreters.push(SystemPython {
                 path: path.into_os_string().into_encoded_bytes(),
                 version,

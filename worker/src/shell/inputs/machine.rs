@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use wire::SandboxLevel;
-use wire::job::{JobSpec, MountKind, SystemPython, as_path};
+use wire::job::{JobSpec, MountKind, SystemPython, as_path, is_system_software};
 
 /// Why this machine cannot run the software of a job.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -62,8 +62,11 @@ fn check_python(python: &SystemPython) -> Result<(), Unfit> {
     let needed = &python.version;
     let found = match path.canonicalize() {
         Ok(real) if has_version(&real, needed) => return Ok(()),
-        Ok(real) => format!("{} is {} on this worker", path.display(), real.display()),
-        Err(_) => format!("this worker has no {}", path.display()),
+        Ok(real) if is_system_software(&real) => {
+            format!("{} is {} on this worker", path.display(), real.display())
+        }
+        // A link may lead to files that the job must not learn of.
+        Ok(_) | Err(_) => format!("this worker has no {} of that version", path.display()),
     };
     Err(Unfit::Python {
         needed: needed.clone(),

@@ -6,12 +6,13 @@
 use std::collections::VecDeque;
 use std::fs::{self, File, FileTimes, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use content::{DirectoryEntry, DirectoryHandle, Wanted, write_tree};
 use node::remove::remove_tree;
+use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use wire::job::{RESERVED_PATH, ROOT_PATH, as_path};
 use wire::tree::{EntryTime, Tree, TreeFile};
 use wire::{ChunkRange, JobId};
@@ -22,7 +23,7 @@ use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
 use crate::listing::Listing;
 use crate::lock;
-use crate::shell::directory::{WORK_PLACE, place_of};
+use crate::shell::directory::WORK_PLACE;
 use crate::shell::runs::user::give;
 use crate::supply::{CachePin, InputError};
 
@@ -313,14 +314,47 @@ fn protect_standard_input(job: &JobDetails, staged: &Path) -> io::Result<()> {
     else {
         return Ok(());
     };
-    // The path has no link in it: a job's standard input is a file, and the directories above it
-    // were made for it.
-    let path = staged.join(as_path(&place_of(&input.path)));
     // A file among the visible inputs belongs to the user, who may change it in the working
     // directory.
-    if input.path.starts_with(RESERVED_PATH) {
-        std::os::unix::fs::lchown(&path, Some(rustix::process::geteuid().as_raw()), None)?;
-        fs::set_permissions(&path, Permissions::from_mode(0o444))?;
+    if !input.path.starts_with(RESERVED_PATH) {
+        return Ok(());
     }
-    Ok(())
+
+    // A crafted job can put a link of one of its trees at this path.
+    let file = File::from(openat2(
+        File::open(staged)?,
+        as_path(&input.path),
+        OFlags::RDONLY | OFlags::CLOEXEC,
+        Mode::empty(),
+        ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS,
+    )?);
+    fchown(&file, Some(rustix::process::geteuid().as_raw()), None)?;
+    file.set_permissions(Permissions::from_mode(0o444))
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::job::{Input, JobSpec};
+
+    use super::*;
+
+    #[test]
+    fn a_link_in_place_of_standard_input_changes_no_file_of_the_machine() {
+        let staged = tempfile::tempdir().expect("a directory");
+        let private = tempfile::NamedTempFile::new().expect("a file");
+        fs::create_dir(staged.path().join(".zg")).expect("created");
+        std::os::unix::fs::symlink(&private, staged.path().join(".zg/link")).expect("linked");
+
+        let mut spec = JobSpec::default();
+        spec.inputs.stdin = Some(0);
+        spec.inputs.files.push(Input {
+            path: b".zg/link".to_vec(),
+            ..Input::default()
+        });
+        let job = JobDetails::of_spec(JobId([1; 16]), 1, spec);
+
+        assert!(protect_standard_input(&job, staged.path()).is_err());
+        let metadata = fs::metadata(&private).expect("it is there");
+        assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
+    }
 }

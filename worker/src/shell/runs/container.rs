@@ -209,7 +209,7 @@ impl UnpackedImage {
             .and_then(Path::file_name)
             .unwrap_or_default()
             .to_string_lossy();
-        let has_input = spec.inputs.stdin.is_some();
+        let has_input = start.stdin_files.is_some();
         let request = container.request(
             &engine.image(&file),
             start.memory.unwrap_or(0),

@@ -1,0 +1,68 @@
+//! Opens files among the inputs of a job.
+//!
+//! The inputs of all jobs lie side by side, and a descriptor remembers where it was opened. So the
+//! descriptor that a program gets comes from a detached, read-only mount of the job's own
+//! directory: nothing lies above it, and it cannot be opened again for writing.
+
+use std::ffi::CStr;
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use rustix::io::Errno;
+use rustix::mount::{OpenTreeFlags, open_tree};
+
+use crate::container::last_errno;
+
+/// A directory with the inputs of one job, or of one run.
+pub(crate) struct InputDirectory(OwnedFd);
+
+impl InputDirectory {
+    pub(crate) fn open(path: &CStr) -> Result<Self, Errno> {
+        rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map(Self)
+    }
+
+    /// Returns the same directory as the root of a read-only mount that is attached nowhere.
+    pub(crate) fn detach(&self) -> Result<Self, Errno> {
+        let flags = OpenTreeFlags::OPEN_TREE_CLONE
+            | OpenTreeFlags::OPEN_TREE_CLOEXEC
+            | OpenTreeFlags::AT_EMPTY_PATH;
+        let mount = open_tree(&self.0, "", flags)?;
+
+        let attributes = libc::mount_attr {
+            attr_set: libc::MOUNT_ATTR_RDONLY,
+            attr_clr: 0,
+            propagation: 0,
+            userns_fd: 0,
+        };
+        // SAFETY: the path and the attributes outlive the call, which only reads them.
+        let result = unsafe {
+            libc::syscall(
+                libc::SYS_mount_setattr,
+                mount.as_raw_fd(),
+                c"".as_ptr(),
+                libc::AT_EMPTY_PATH,
+                &raw const attributes,
+                size_of_val(&attributes),
+            )
+        };
+
+        // Before Linux 5.12, only their modes protect inputs that were written to the disk.
+        if result < 0 && last_errno() != Errno::NOSYS {
+            return Err(last_errno());
+        }
+        Ok(Self(mount))
+    }
+
+    /// Opens a path below the directory. The job has chosen the links in there, so none is
+    /// followed.
+    pub(crate) fn open_below(&self, path: &CStr, flags: OFlags) -> Result<OwnedFd, Errno> {
+        let resolve = ResolveFlags::NO_SYMLINKS | ResolveFlags::BENEATH;
+        openat2(
+            &self.0,
+            path,
+            flags | OFlags::CLOEXEC,
+            Mode::empty(),
+            resolve,
+        )
+    }
+}
