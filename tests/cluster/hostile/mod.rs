@@ -5,6 +5,7 @@ mod accounts;
 mod connections;
 mod keys;
 mod machine;
+mod probe;
 mod room;
 
 use serde_json::Value;
