@@ -75,7 +75,10 @@ impl Cluster {
                 public_key: key,
                 ..a_node(node, Role::Worker, 1)
             };
+            record.sandbox = wire::SandboxLevel::Full;
             record.offer.isolates = true;
+            record.offer.limits_memory = true;
+            record.offer.limits_cpus = true;
             cluster.apply(from_account(key, &hello(1, &record)));
             cluster.does(
                 seller,

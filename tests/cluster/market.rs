@@ -110,6 +110,7 @@ fn logs(dev: &Dev) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn bought_workers_run_the_job_and_are_paid_for_it() {
     let dev = Dev::with_gateway(1);
     let _workers = open_market(&dev);
@@ -156,6 +157,7 @@ fn bought_workers_run_the_job_and_are_paid_for_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn anybody_can_verify_the_history_and_see_who_earned_what() {
     let dev = Dev::with_gateway(1);
     let _workers = open_market(&dev);
@@ -194,6 +196,7 @@ fn anybody_can_verify_the_history_and_see_who_earned_what() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn two_workers_decide_when_the_third_never_finishes() {
     let dev = Dev::start(1);
     let _workers = open_market(&dev);
@@ -214,6 +217,7 @@ fn two_workers_decide_when_the_third_never_finishes() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_program_that_differs_everywhere_costs_no_seller_anything() {
     let dev = Dev::start(1);
     let _workers = open_market(&dev);
@@ -240,6 +244,7 @@ fn a_program_that_differs_everywhere_costs_no_seller_anything() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_bought_job_sees_nothing_of_the_sellers_machine() {
     let dev = Dev::start(1);
     let _workers = open_market(&dev);
@@ -266,6 +271,7 @@ fn a_bought_job_sees_nothing_of_the_sellers_machine() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_failed_check_ends_the_lease() {
     let dev = Dev::with_gateway(1);
     let _workers = open_market(&dev);
@@ -287,6 +293,7 @@ fn a_failed_check_ends_the_lease() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_majority_of_three_copies_decides_and_the_differing_copy_is_kept() {
     let dev = Dev::with_gateway(1);
     let _workers = open_market(&dev);
@@ -313,6 +320,7 @@ fn the_majority_of_three_copies_decides_and_the_differing_copy_is_kept() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn following_a_job_ends_with_its_agreement() {
     let dev = Dev::start(1);
     let _workers = open_market(&dev);
@@ -351,6 +359,7 @@ fn writers(connection: &mut Connection, account: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_waiting_worker_exchanges_endpoints_with_its_buyer() {
     let dev = Dev::with_gateway(1);
     let _workers = open_market(&dev);

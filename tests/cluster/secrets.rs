@@ -157,6 +157,7 @@ fn a_worker_without_a_chunk_gets_no_value() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_worker_of_another_account_gets_a_value_only_if_it_is_named() {
     let dev = with_secret(&["--no-gateway"]);
     dev.zg(&["--cluster", "bob", "invite", "worker"])

@@ -117,6 +117,7 @@ fn only_members_charge_a_project() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_admitted_worker_is_paid_for_what_it_held_whatever_the_program_does() {
     let dev = Dev::with_gateway(1);
     shell(&dev, "add eve; add bob; by eve project add primes").expect_success();

@@ -2,7 +2,7 @@
 //!
 //! An ordinary sandbox shows the machine, and hides the cluster's files. This one shows only what
 //! is listed here: the system's programs, a minimal `/etc`, and harmless devices. Its network has
-//! only its own loopback.
+//! only its own loopback. Only root builds it, because its programs need user ids of their own.
 
 use std::fs;
 use std::io;
@@ -12,9 +12,7 @@ use std::path::Path;
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::mount::{MountFlags, mount_bind_recursive, mount_remount};
-use rustix::process::{getgid, getuid};
 
-use crate::credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME};
 use crate::path::PRIVATE;
 
 /// The system's program directories, and the files that programs need to find each other.
@@ -75,14 +73,9 @@ pub(crate) fn show_system(root: &Path, memory_directories: &[impl AsRef<Path>]) 
         symlink(target, root.join(path))?;
     }
 
-    let user = getuid().as_raw();
-    let group = getgid().as_raw();
-    let name = if user == 0 { "root" } else { CLUSTER_USER_NAME };
-    fs::write(
-        root.join("etc/passwd"),
-        format!("{name}:x:{user}:{group}::{CLUSTER_USER_HOME}:/bin/sh\n"),
-    )?;
-    fs::write(root.join("etc/group"), format!("{name}:x:{group}:\n"))?;
+    // Each run adds its user.
+    fs::write(root.join("etc/passwd"), "root:x:0:0::/:/bin/sh\n")?;
+    fs::write(root.join("etc/group"), "root:x:0:\n")?;
     fs::write(
         root.join("etc/hosts"),
         "127.0.0.1 localhost\n::1 localhost\n",
@@ -108,8 +101,8 @@ fn show(path: &Path, root: &Path) -> io::Result<()> {
     Ok(mount_bind_recursive(&from, &to)?)
 }
 
-/// Makes all mounts below the new root directory read-only. Programs of a worker without root run
-/// as its own user, who may be allowed to write there.
+/// Makes all mounts below the new root directory read-only, in case one has a directory that
+/// everybody may write to.
 fn protect_mounts(root: &Path) -> io::Result<()> {
     let table = fs::read_to_string("/proc/self/mountinfo")?;
     for point in table
@@ -125,7 +118,7 @@ fn protect_mounts(root: &Path) -> io::Result<()> {
             continue;
         };
 
-        // A user namespace cannot clear the flags that the mount has inherited.
+        // The remount would otherwise clear this flag.
         let inherited = if mount.f_flag.contains(StatVfsMountFlags::NOEXEC) {
             MountFlags::NOEXEC
         } else {

@@ -304,6 +304,7 @@ pub fn hello(request: u64, record: &NodeRecord) -> Vec<u8> {
         cpus_milli: record.cpus_milli,
         memory: record.memory,
         subject: record.node,
+        sandbox: record.sandbox as u8,
         ..NodeHello::DEFAULT
     };
     let NodeRecord {

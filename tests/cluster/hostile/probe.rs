@@ -391,3 +391,17 @@ fn no_changed_job_reveals_a_canary_on_a_worker_without_root() {
     hunt.run_mutants(&hunt.job_file_with_host_paths());
     dev.zg_as("mal", &["cancel", "all"]).expect_success();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_worker_without_root_cannot_be_sold() {
+    let dev = with_attacker();
+    let home = open_directory_in("/var/lib");
+    let _worker = worker_without_root(&dev, home.path());
+
+    dev.zg_as(
+        "mal",
+        &["node", "offer", "own", "--price", "1 ZIG/cpu-hour"],
+    )
+    .expect_error(2, &["own cannot be sold", "Start it as root"]);
+}

@@ -191,6 +191,16 @@ impl NodeRecord {
         self.account.is_none_or(|only| only == owner)
     }
 
+    /// True if this worker can keep the jobs of other accounts away from its owner. Workers of
+    /// 0.1.0 set `isolates` without root and without control groups too.
+    pub fn can_be_sold(&self) -> bool {
+        let offer = &self.offer;
+        offer.isolates
+            && self.sandbox == SandboxLevel::Full
+            && offer.limits_memory
+            && offer.limits_cpus
+    }
+
     /// Creates the record of a node that is up. All other values are zero or empty.
     pub fn new(node: NodeId, role: Role) -> Self {
         Self {

@@ -210,9 +210,9 @@ impl State {
             }
         };
 
-        if self.owner_of_node(node.node).is_some() && !node.offer.isolates {
+        if self.owner_of_node(node.node).is_some() && !node.can_be_sold() {
             return Err(format!(
-                "{} cannot build the sandbox that hides its files and its network from the jobs of others: see its log",
+                "{} cannot be sold: the jobs of others need a sandbox, user ids and control groups of their own. Start it as root, and see its log",
                 node.name
             ));
         }

@@ -133,7 +133,7 @@ impl State {
         let admitted = ledger.admitted_nodes(owner, researcher).into_iter();
         let admitted = admitted.map(|(node, cpus)| (NodeId(node), u64::from(cpus) * WHOLE));
         let can_serve =
-            |node: &NodeId| self.owner_of_node(*node).is_some() && self.nodes[node].offer.isolates;
+            |node: &NodeId| self.owner_of_node(*node).is_some() && self.nodes[node].can_be_sold();
         admitted.filter(|(node, _)| can_serve(node)).collect()
     }
 

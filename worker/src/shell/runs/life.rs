@@ -24,6 +24,11 @@ use crate::supply::InputError;
 const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
 /// The reason given for a run that was stopped before its start.
 const NOT_STARTED: &str = "the program was not started";
+/// The reasons why the job of another account is refused.
+const NOT_FOR_SALE: &str = "cannot run the program: this worker has no sandbox, user ids or control groups \
+                            for the jobs of other accounts. Its owner must start it as root";
+const FOREIGN_WITHOUT_USER: &str = "cannot run the program: on the worker of another account, a job needs a \
+                                    Unix user other than root";
 
 impl Shell {
     /// Puts a run into its slot, and starts it once its files are staged.
@@ -34,6 +39,11 @@ impl Shell {
         }
 
         let slot = self.runs.slots.open(index, &self.directory);
+        // It may have been sold before a restart with other settings.
+        if run.job.is_foreign && !self.runs.isolates {
+            slot.current = Some(CurrentRun::new(run, self.runs.level));
+            return self.give_up(index, NOT_FOR_SALE.to_owned());
+        }
         if let Some(why) = self.inputs.stage_failures.get(&run.job.id).cloned() {
             slot.current = Some(CurrentRun::new(run, self.runs.level));
             return self.give_up(index, format!("cannot fetch the inputs: {why}"));
@@ -194,6 +204,9 @@ impl Shell {
             Ok(user) => user,
             Err(why) => return self.give_up(index, format!("cannot run the program: {why}")),
         };
+        if needs.is_foreign && user.as_ref().is_none_or(|user| user.ids.user == 0) {
+            return self.give_up(index, FOREIGN_WITHOUT_USER.to_owned());
+        }
         self.runs.slots.current(index).run.user.clone_from(&user);
         let slot = self.runs.slots.at(index);
         let user = user.map(|user| (user.ids.user, user.ids.group));

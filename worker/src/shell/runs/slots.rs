@@ -143,14 +143,18 @@ impl SlotPool {
         ))
     }
 
-    /// Tries the sandbox for jobs of other accounts in the unused slot at `index`.
+    /// Tries the sandbox for jobs of other accounts in the unused slot at `index`. Without user ids
+    /// and control groups of their own, they would act as the worker's owner, and could exhaust the
+    /// machine.
     pub(crate) fn can_isolate(
         &mut self,
         index: SlotIndex,
         level: SandboxLevel,
         sweeper: &mut Sweeper,
     ) -> io::Result<bool> {
-        if level == SandboxLevel::None {
+        let has_groups = self.groups.limits_memory() && self.groups.limits_cpus();
+        if level != SandboxLevel::Full || !has_groups {
+            tracing::info!(%level, has_groups, "this worker cannot be sold: that needs the sandbox level full, and control groups for memory and CPUs");
             return Ok(false);
         }
 
