@@ -4,9 +4,10 @@ use std::ffi::CString;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use crate::site::slot_dir::{EXECUTABLE, SlotDir, end, failure, install, run, started, string};
-use crate::site::{Site, children, words};
+use crate::site::{Site, TIMEOUT, children, wait_until, words};
 use sandbox::{SlotLink, SlotSettings, StartProgram};
 use wire::job::{Input, Invocation, JobInputs, JobOutputs, JobSpec};
 use wire::{ArraySpec, Cause, SandboxLevel};
@@ -43,6 +44,15 @@ struct Sandboxed {
 
 impl Sandboxed {
     fn new(level: SandboxLevel) -> Self {
+        Self::with(level, false)
+    }
+
+    /// A slot for the jobs of other accounts.
+    fn foreign() -> Self {
+        Self::with(SandboxLevel::Full, true)
+    }
+
+    fn with(level: SandboxLevel, is_foreign: bool) -> Self {
         let dir = SlotDir::new();
         for name in [
             "zg/work",
@@ -77,7 +87,7 @@ impl Sandboxed {
         let settings = SlotSettings {
             level,
             directory,
-            is_foreign: false,
+            is_foreign,
             hidden: vec![path(&dir.path("keys"))],
             group: Vec::new(),
         };
@@ -506,4 +516,104 @@ fn a_root_worker_runs_programs_as_other_users() {
         ..sandboxed.script("id -u; id -g; cat a.txt")
     };
     assert_eq!(sandboxed.run(start), "0\n0\na\n");
+}
+
+/// Runs a Python program as the ordinary user, and returns its output.
+fn python(sandboxed: &mut Sandboxed, program: &str) -> String {
+    give(&sandboxed.dir.path("zg"));
+    let start = StartProgram {
+        directory: string("/zg/work"),
+        stdin_files: Some(sandboxed.path("job")),
+        stdin: string("work/a.txt"),
+        user: Some(sandbox::Credentials {
+            user: USER,
+            group: USER,
+            groups: Vec::new(),
+            is_of_cluster: true,
+        }),
+        ..sandboxed
+            .dir
+            .program("/usr/bin/python3", &[b"-c", program.as_bytes()])
+    };
+    sandboxed.run(start)
+}
+
+/// Passes a descriptor of the directory `keys` to a program, as a gap in the sandbox would. Returns
+/// what the program reads through it.
+fn read_through_gap(mut sandboxed: Sandboxed) -> String {
+    let send = "import os, socket
+listener = socket.socket(socket.AF_UNIX); listener.settimeout(60)
+listener.bind('zg/out/new'); listener.listen(); os.rename('zg/out/new', 'zg/out/gap')
+socket.send_fds(listener.accept()[0], [b'x'], [os.open('keys', os.O_RDONLY)])";
+    let mut sender = Command::new("/usr/bin/python3")
+        .args(["-c", send])
+        .current_dir(sandboxed.dir.directory.path())
+        .spawn()
+        .expect("Python is installed");
+    wait_until("it listens", TIMEOUT, || {
+        sandboxed.dir.path("zg/out/gap").exists()
+    });
+
+    let receive = "import os, socket
+gap = socket.socket(socket.AF_UNIX); gap.connect('/zg/out/gap')
+keys = socket.recv_fds(gap, 1, 1)[1][0]
+try: print(os.read(os.open('secret', os.O_RDONLY, dir_fd=keys), 9).decode())
+except PermissionError: print('denied')";
+    let output = python(&mut sandboxed, receive);
+    assert!(sender.wait().expect("it is ours").success());
+    output
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_gap_in_the_sandbox_gives_a_job_of_another_account_no_file() {
+    // SAFETY: with this flag, the call only returns the version of Landlock.
+    let version = unsafe { libc::syscall(libc::SYS_landlock_create_ruleset, 0, 0, 1) };
+    let expected = if version >= 2 { "denied\n" } else { "secret\n" };
+
+    assert_eq!(read_through_gap(Sandboxed::foreign()), expected);
+    assert_eq!(
+        read_through_gap(Sandboxed::new(SandboxLevel::Full)),
+        "secret\n"
+    );
+}
+
+#[test]
+#[ignore = "needs root"]
+fn only_jobs_of_other_accounts_lose_keyrings_and_user_namespaces() {
+    let program = format!(
+        "import ctypes, os
+libc = ctypes.CDLL(None)
+def works(*arguments):
+    if os.fork() == 0: os._exit(libc.syscall(*map(ctypes.c_long, arguments)) < 0)
+    return os.wait()[1] == 0
+print(works({keyctl}, 0, -3, 0), works({unshare}, {new_user}), works({clone}, {new_user} | 17, 0, 0, 0, 0))",
+        keyctl = libc::SYS_keyctl,
+        unshare = libc::SYS_unshare,
+        clone = libc::SYS_clone,
+        new_user = libc::CLONE_NEWUSER,
+    );
+
+    let mut own = Sandboxed::new(SandboxLevel::Full);
+    assert_eq!(python(&mut own, &program), "True True True\n");
+    assert_eq!(
+        python(&mut Sandboxed::foreign(), &program),
+        "False False False\n"
+    );
+}
+
+#[test]
+#[ignore = "needs root"]
+fn ordinary_programs_work_behind_the_second_wall() {
+    let program = "import multiprocessing, os, pty, subprocess, threading
+thread = threading.Thread(target=os.listdir, args=['/']); thread.start(); thread.join()
+pty.openpty(); multiprocessing.Lock()
+open('/tmp/a', 'w').write('#!/bin/sh\\nwhoami > /dev/stdout; cat /dev/stdin 2> /dev/null')
+os.chmod('/tmp/a', 0o755); os.rename('/tmp/a', '/zg/out/a'); os.link('/zg/out/a', 'a')
+subprocess.run('./a', check=True); print('usr' in os.listdir('/'))";
+
+    assert_eq!(
+        python(&mut Sandboxed::foreign(), program),
+        "ziggurat\na\nTrue\n"
+    );
 }

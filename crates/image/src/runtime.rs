@@ -40,6 +40,8 @@ pub struct Container<'a> {
     pub mounts: &'a [BindMount],
     /// What it needs for its devices.
     pub edits: &'a ContainerEdits,
+    /// The names of the system calls that fail. A Docker Engine uses its own list.
+    pub denied_calls: &'a [&'a str],
 }
 
 /// The capabilities of root in a container: Docker's defaults without those for devices, raw
@@ -55,41 +57,6 @@ const CAPABILITIES: &[&str] = &[
     "CAP_SETPCAP",
     "CAP_SETUID",
     "CAP_SYS_CHROOT",
-];
-
-/// System calls that programs do not need, and that were used to escape from containers.
-const DENIED_CALLS: &[&str] = &[
-    "add_key",
-    "bpf",
-    "fsconfig",
-    "fsmount",
-    "fsopen",
-    "fspick",
-    "init_module",
-    "finit_module",
-    "delete_module",
-    "io_uring_enter",
-    "io_uring_register",
-    "io_uring_setup",
-    "kexec_file_load",
-    "kexec_load",
-    "keyctl",
-    "mount",
-    "mount_setattr",
-    "move_mount",
-    "open_by_handle_at",
-    "open_tree",
-    "perf_event_open",
-    "pivot_root",
-    "quotactl",
-    "reboot",
-    "request_key",
-    "setns",
-    "swapoff",
-    "swapon",
-    "umount2",
-    "unshare",
-    "userfaultfd",
 ];
 
 const EPERM: u32 = 1;
@@ -198,7 +165,7 @@ impl Container<'_> {
                     "/sys/devices/virtual/powercap",
                 ],
                 "readonlyPaths": ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"],
-                "seccomp": seccomp(),
+                "seccomp": seccomp(self.denied_calls),
             },
         });
 
@@ -301,7 +268,7 @@ impl Container<'_> {
     }
 }
 
-fn seccomp() -> Value {
+fn seccomp(denied_calls: &[&str]) -> Value {
     // Includes 32-bit programs.
     let architectures: &[&str] = match std::env::consts::ARCH {
         "x86_64" => &["SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_X32"],
@@ -313,7 +280,7 @@ fn seccomp() -> Value {
         "defaultAction": "SCMP_ACT_ALLOW",
         "architectures": architectures,
         "syscalls": [
-            { "names": DENIED_CALLS, "action": "SCMP_ACT_ERRNO", "errnoRet": EPERM },
+            { "names": denied_calls, "action": "SCMP_ACT_ERRNO", "errnoRet": EPERM },
             { "names": ["clone"], "action": "SCMP_ACT_ERRNO", "errnoRet": EPERM, "args": [new_user] },
             // A filter cannot read the flags of `clone3`. On ENOSYS, the C library falls back to
             // `clone`.

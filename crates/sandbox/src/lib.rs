@@ -40,6 +40,7 @@ mod sandbox;
 mod setup;
 mod spawn;
 mod streams;
+mod wall;
 
 pub use credentials::Credentials;
 pub use credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME};
@@ -55,3 +56,4 @@ pub use protocol::{
 };
 pub use sandbox::USER_FILES;
 pub use setup::{UnsupportedKernel, check_kernel};
+pub use wall::denied_calls;

@@ -80,6 +80,10 @@ pub(crate) fn make_root(
     }
     symlink("zg/tmp", root.join("tmp"))?;
     mount_private(root, memory_directories)?;
+    if is_foreign {
+        // It lists the keys of the program's user id, which a person on the machine may have too.
+        cover(&root.join("proc/keys"))?;
+    }
     hide_block_devices(root)?;
     protect_groups(root);
 

@@ -21,7 +21,8 @@
 //! user's machine (`mount_point.rs`). None of these is a directory from which this process reads
 //! anything (`wire::job::can_be_covered`).
 //!
-//! The sandbox for jobs of other accounts shows much less of the machine (`foreign.rs`).
+//! The sandbox for jobs of other accounts shows much less of the machine (`foreign.rs`), and its
+//! programs run behind a second wall (`wall.rs`).
 //!
 //! Root has all privileges that the setup needs. Other users get them in a user namespace that maps
 //! only their own id. Programs must not keep these privileges: with `CAP_SYS_ADMIN` they could
@@ -61,6 +62,7 @@ use crate::pack::{PackFiles, PackOrder, WorkingDirectory};
 use crate::path::{PRIVATE, SLOT, descriptor_path, failed, is_directory, open_path};
 use crate::protocol::{ShownDirectory, SlotSettings, StartProgram};
 use crate::root::{cover, make_root, mount_in_memory, unshare};
+use crate::wall::Wall;
 
 /// The user database, in the order of `Credentials::added_to`.
 pub const USER_FILES: [&str; 2] = ["/etc/passwd", "/etc/group"];
@@ -129,6 +131,8 @@ pub(crate) struct Sandbox {
     /// path would not do: a program could make it lead to another mount.
     mounted: Vec<OwnedFd>,
     points: MountPoints,
+    /// Set if its programs belong to another account than the worker.
+    pub(crate) wall: Option<Wall>,
 }
 
 /// The settings that determine the mounts for a run.
@@ -173,6 +177,7 @@ impl Sandbox {
             view: SandboxMounts::default(),
             mounted: Vec::new(),
             points: MountPoints::default(),
+            wall: None,
         };
         if *level == SandboxLevel::None {
             return Ok(Entered::Inside(sandbox));
@@ -196,6 +201,7 @@ impl Sandbox {
             &sandbox.memory_directories,
             *is_foreign,
         )?);
+        sandbox.wall = is_foreign.then(Wall::new).transpose()?;
         sandbox.pids = open_pids();
         sandbox.queues = QueueDirectory::open().ok();
         sandbox.try_overlay()?;

@@ -25,6 +25,7 @@ use crate::container::{ContainerLaunch, LaunchStep, last_errno};
 use crate::link::{WORKER_EXECUTABLE, WORKER_NAME};
 use crate::protocol::{StartError, StartProgram};
 use crate::sandbox::{Sandbox, drop_capabilities};
+use crate::wall::ProgramWall;
 
 /// Search path if the environment has no `PATH`; as in glibc.
 const PATH_DEFAULT: &[u8] = b"/bin:/usr/bin";
@@ -97,6 +98,13 @@ impl Launcher {
             return Err(not_startable("cannot run", &start.program, Errno::LOOP));
         }
 
+        let wall = sandbox.wall.as_ref().map(|wall| wall.around(files));
+        let wall = wall.transpose().map_err(|error| StartError {
+            exit_code: EXIT_CODE_NOT_STARTABLE,
+            errno: 0,
+            message: format!("cannot confine the program: {error}"),
+        })?;
+
         let spawn = |program, arguments: &[*const c_char]| {
             let has_terminal = self.has_terminal;
             let directory = &directory;
@@ -110,6 +118,7 @@ impl Launcher {
                 has_terminal,
                 umask,
                 is_confined: sandbox.confines(),
+                wall: wall.as_ref(),
                 errno: None,
             }
             .spawn()
@@ -155,6 +164,7 @@ impl Launcher {
             has_terminal: false,
             umask: None,
             is_confined: false,
+            wall: None,
             errno: None,
         }
         .spawn()
@@ -173,6 +183,7 @@ struct NewProcess<'a> {
     umask: Option<u32>,
     /// True in a sandbox.
     is_confined: bool,
+    wall: Option<&'a ProgramWall<'a>>,
     /// Set by the new process if it fails.
     errno: Option<Errno>,
 }
@@ -239,6 +250,9 @@ impl NewProcess<'_> {
 
         if self.is_confined {
             drop_capabilities()?;
+        }
+        if let Some(wall) = self.wall {
+            wall.enter()?;
         }
 
         // SAFETY: this process has its own copy of the descriptors, and uses none of them again.

@@ -101,6 +101,7 @@ impl UnpackedImage {
             user: &user,
             mounts: &mounts,
             edits,
+            denied_calls: &sandbox::denied_calls(),
         };
         let at = slot.join(CONTAINER);
         for path in OWN.iter().map(|name| slot.join(name)).chain(volumes) {
