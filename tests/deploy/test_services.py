@@ -64,6 +64,10 @@ def check_units(root, inside):
     assert root.ok("zg run --require site=north -- echo hello") == "hello\n"
     root.fails("zg join worker.invitation --service --dir /srv/other", "is not for /srv/other")
 
+    # The server sees the machine read-only, except for its directory.
+    as_server = f"nsenter --mount --target {root.nodes('master')[0]['pid']}"
+    root.fails(f"{as_server} touch /etc/from-server", "Read-only file system")
+
     pids = [node["pid"] for node in root.nodes()]
     root.ok(
         "systemctl kill --signal=HUP ziggurat-server; "

@@ -8,7 +8,40 @@ use std::process::{Command, Stdio};
 use client::report::Failure;
 use node::program::EXIT_CODE_REMOVED;
 use terminal::output::print;
-use wire::ErrorCode;
+use wire::{ErrorCode, Role};
+
+/// Options that need no privileges, so they work in user units too. See systemd.exec(5).
+const RESTRICTIONS: &str = "\
+NoNewPrivileges=yes
+LockPersonality=yes
+RestrictNamespaces=yes
+RestrictRealtime=yes
+RestrictSUIDSGID=yes
+RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK
+SystemCallArchitectures=native
+SystemCallFilter=@system-service
+SystemCallErrorNumber=EPERM";
+
+/// Options for system units. The capabilities are for ports such as 443, and for files of other
+/// users, such as the key of a certificate.
+const PROTECTIONS: &str = "\
+CapabilityBoundingSet=CAP_NET_BIND_SERVICE CAP_DAC_OVERRIDE
+PrivateDevices=yes
+ProtectClock=yes
+ProtectControlGroups=yes
+ProtectHome=read-only
+ProtectHostname=yes
+ProtectKernelLogs=yes
+ProtectKernelModules=yes
+ProtectKernelTunables=yes
+ProtectSystem=strict";
+
+/// A worker needs its privileges to build sandboxes, and its programs would inherit any restriction.
+const WORKER_OPTIONS: &str = "\
+# Workers create control groups below this one.
+Delegate=yes";
+
+const TMP_DIRECTORIES: [&str; 2] = ["/tmp", "/var/tmp"];
 
 /// A unit that can be installed.
 pub struct SystemdUnit {
@@ -136,12 +169,12 @@ Restart=on-failure
 RestartSec=1
 # It was removed from the cluster.
 RestartPreventExitStatus={EXIT_CODE_REMOVED}
-# Workers create control groups below this one, and programs that run out of memory must not end the unit.
-Delegate=yes
+# A child process that runs out of memory must not end the unit.
 OOMPolicy=continue
 # Send SIGTERM to the main process only; it stops its child processes.
 KillMode=mixed
 TimeoutStopSec=120
+{}
 
 [Install]
 WantedBy={target}.target
@@ -150,6 +183,37 @@ WantedBy={target}.target
             self.kind,
             words.join(" "),
             self.name(),
+            self.confinement(Path::new(program)),
+        )
+    }
+
+    /// The options that limit what the processes of the unit can do to the machine.
+    fn confinement(&self, program: &Path) -> String {
+        if self.kind == Role::Worker.word() {
+            return WORKER_OPTIONS.into();
+        }
+        if self.is_user {
+            return RESTRICTIONS.into();
+        }
+
+        let is_in_tmp = TMP_DIRECTORIES
+            .iter()
+            .any(|tmp| self.dir.starts_with(tmp) || program.starts_with(tmp));
+        let tmp = if is_in_tmp {
+            // A private one would hide the unit's own files.
+            format!("ReadWritePaths={}", TMP_DIRECTORIES.join(" "))
+        } else {
+            "PrivateTmp=yes".into()
+        };
+
+        let dir = quoted_path(&self.dir.to_string_lossy());
+        format!(
+            "{RESTRICTIONS}
+{PROTECTIONS}
+{tmp}
+# If a setting names a directory elsewhere, add it with: systemctl edit {}
+ReadWritePaths={dir}",
+            self.name()
         )
     }
 
@@ -176,11 +240,63 @@ WantedBy={target}.target
 
 /// Quotes a word of a command line; see systemd.service(5).
 fn quoted(word: &str) -> String {
-    format!(
-        "\"{}\"",
-        word.replace('\\', r"\\")
-            .replace('"', "\\\"")
-            .replace('%', "%%")
-            .replace('$', "$$")
-    )
+    quoted_path(word).replace('$', "$$")
+}
+
+/// Quotes a path in an option, where variables are not replaced.
+fn quoted_path(path: &str) -> String {
+    let escaped = path
+        .replace('\\', r"\\")
+        .replace('"', "\\\"")
+        .replace('%', "%%");
+    format!("\"{escaped}\"")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lines_of(kind: &'static str, dir: &str, is_user: bool) -> Vec<String> {
+        let unit = SystemdUnit {
+            kind,
+            dir: dir.into(),
+            is_user,
+            path: PathBuf::new(),
+        };
+        unit.text("/usr/bin/zg", &[])
+            .lines()
+            .map(String::from)
+            .collect()
+    }
+
+    #[test]
+    fn a_server_may_write_only_to_its_directory() {
+        let lines = lines_of("server", "/srv/100% $zg", false);
+        for line in [
+            "ProtectSystem=strict",
+            "PrivateTmp=yes",
+            r#"ReadWritePaths="/srv/100%% $zg""#,
+        ] {
+            assert!(lines.contains(&line.into()), "{line}: {lines:#?}");
+        }
+    }
+
+    #[test]
+    fn a_server_below_tmp_still_finds_its_directory() {
+        assert!(!lines_of("server", "/var/tmp/zg", false).contains(&"PrivateTmp=yes".into()));
+    }
+
+    #[test]
+    fn a_user_unit_has_no_option_that_needs_privileges() {
+        let lines = lines_of("server", "/home/ann/zg", true);
+        assert!(lines.contains(&"NoNewPrivileges=yes".into()));
+        assert!(!lines.iter().any(|line| line.starts_with("Protect")));
+    }
+
+    #[test]
+    fn a_worker_keeps_its_privileges() {
+        let lines = lines_of("worker", "/srv/zg", false);
+        assert!(lines.contains(&"Delegate=yes".into()));
+        assert!(!lines.contains(&"NoNewPrivileges=yes".into()));
+    }
 }
