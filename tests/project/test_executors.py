@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import DevCluster, Machine, Person, copy_venv, make_venv
+from lab import DevCluster, Machine, Person, copy_venv, make_venv, until
 
 PROGRAMS = Path(__file__).with_name("programs")
 POOL = "from concurrent.futures import ProcessPoolExecutor as Executor"
@@ -116,6 +116,41 @@ def test_behaviour(ann, case):
 def test_a_notebook_sends_its_array_once_and_can_be_interrupted(ann):
     ann.write({"local.py": "def total(array, row): return float(array[row].sum())\n"})
     ann.ok("python notebook.py")
+
+
+# The result of this call creates a file in the process that unpickles it.
+UNPICKLER = f"""import os, sys
+{OURS}
+class Result:
+    def __reduce__(self):
+        return os.system, ("touch unpickled",)
+Executor(project="primes", python="python3", node=sys.argv[1]).submit(Result).result()
+"""
+
+
+def test_results_from_the_worker_of_another_account_are_not_unpickled(programs):
+    with Machine("market", programs) as machine:
+        dev = DevCluster(machine, "--workers 1 --cpus 1")
+        ann, bob = (
+            dev.login(name, machine.shell(name, kind=Person, XDG_RUNTIME_DIR=str(machine.folder)))
+            for name in ("ann", "bob")
+        )
+        for name, person in [("ann", ann), ("bob", bob)]:
+            person.ok("zg invite worker")
+            person.start(name, f"zg join worker.invitation --name {name}-pc --dir pc", "ready:")
+        until("they are up", lambda: len(dev.operator.nodes("worker")) == 3)
+
+        dev.operator.ok("zg ledger account issue ann '100 ZIG'")
+        ann.ok("zg project add primes; zg project fund primes '50 ZIG' --pay '1 ZIG/cpu-hour'")
+        bob.ok("zg node offer bob-pc --to primes --price '1 ZIG/cpu-hour'")
+        ann.ok("zg project admit primes bob-pc --cpus 1")
+        ann.activate(make_venv(machine.folder / "venv"))
+        ann.write({"work/a.py": UNPICKLER})
+
+        ann.fails("cd work; python a.py bob-pc", "bob-pc, a worker of bob. They are not unpickled")
+        ann.ok("test ! -e work/unpickled")
+        for node in ("ann-pc", "worker1"):
+            ann.ok(f"cd work; python a.py {node} && rm unpickled")
 
 
 def test_zg_dev_is_found_without_a_login(dev):

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Callable, Optional, TypeVar
 
-from . import wave
+from . import trust, wave
 from .batch import Batch, Batcher
 from .call import Call
 from .client import Job, log
@@ -63,6 +63,8 @@ class _Wave:
     # When the folder was stored, and when a chunk was first seen running.
     defined_at: float
     running_at: float = math.inf
+    # The ids of the workers whose results may be unpickled.
+    trusted: set[str] = field(default_factory=set)
 
 
 @dataclass
@@ -298,6 +300,10 @@ class Dispatcher:
         if row["state"] != "finished" and row["state"] != "failed":
             raise CallError(f"job {running.job.number} was {row['state']}")
         outputs = {output["name"]: output["file"] for output in row["outputs"]}
+        if outputs and row["node"] not in running.trusted:
+            self._persist(lambda: trust.check_worker(running.job, row["node"]))
+            running.trusted.add(row["node"])
+
         outcome = self._read(outputs.pop(RESULTS, None))
         if (
             row["cause"] in ("policy", "input_missing")

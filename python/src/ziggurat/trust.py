@@ -1,0 +1,49 @@
+"""Decides whether the results of a chunk may be unpickled.
+
+A pickle runs any code in the process that loads it, and a worker can replace the results of the
+chunks that it runs. So results are read only from the cluster's workers and the caller's own.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Optional
+
+from .client import Job
+from .error import CallError, ZigguratError
+
+# The account of a worker that serves only operators, whose jobs have no owner.
+_OPERATOR = "operator"
+
+
+def check_worker(job: Job, node_id: Optional[str]) -> None:
+    """Raises `CallError` unless this worker belongs to the cluster or to the owner of the job."""
+    node = _find_node(job, node_id)
+    if node is not None and node["account"] is None:
+        return
+
+    info = job.info()
+    if node is None:
+        # The workers of an allocator leave all the time. Unpaid jobs stay off those of others.
+        if info["protocol"] is None:
+            return
+        source = f"worker {node_id}, which has left and may have belonged to another account"
+    elif node["account"] == (info["owner"] or _OPERATOR):
+        return
+    else:
+        source = f"{node['name']}, a worker of {node['account']}"
+
+    raise CallError(
+        f"job {job.number} has results from {source}. They are not unpickled, because that could "
+        "run any code here. Leave out project=, or select your own workers with node="
+    )
+
+
+def _find_node(job: Job, node_id: Optional[str]) -> Optional[dict[str, Any]]:
+    try:
+        node = job.client.request("GET", f"/nodes/{node_id}")
+    except ZigguratError as error:
+        if error.status == 404:
+            return None
+        raise
+    # The gateway also finds nodes by their names, which their owners choose.
+    return node if node["id"] == node_id else None
