@@ -130,7 +130,7 @@ fn mount_private(root: &Path, memory_directories: &[PathBuf]) -> io::Result<()> 
             "devpts",
             root.join("dev/pts"),
             "devpts",
-            PRIVATE | MountFlags::NOEXEC,
+            MountFlags::NOSUID | MountFlags::NOEXEC,
             options,
         )
         .map_err(|error| failed("mount", "/dev/pts", error))?;
