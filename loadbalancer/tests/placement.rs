@@ -2,8 +2,9 @@
 
 use crate::scenario::*;
 use wire::credit::JobCredit;
-use wire::event::{JobOwner, LogEvent};
+use wire::event::LogEvent;
 use wire::job::{CHUNK_FILES_PATH, Dependency, Input, JobBody, JobSpec, ResultInput};
+use wire::owner::JobOwner;
 use wire::{
     ArraySpec, ChunkRange, ChunkState, DependencyKind, FileId, FixedPart, JobId, JobState,
     Resources, SubmitJob, WallTime,

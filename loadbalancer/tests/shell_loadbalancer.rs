@@ -7,8 +7,9 @@ use std::process::{Child, Command, Stdio};
 use node::certificate::z85;
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, PeerClass};
 use wire::credit::{Credit, CreditReport, WorkerRoom};
-use wire::event::{JobOwner, LogEvent};
+use wire::event::LogEvent;
 use wire::job::{JobBody, JobSpec};
+use wire::owner::JobOwner;
 use wire::record::NodeRecord;
 use wire::*;
 

@@ -1,8 +1,9 @@
 //! Watching the masters' log: answers, gaps and snapshots.
 
 use crate::scenario::*;
-use wire::event::{JobOwner, LogEvent};
+use wire::event::LogEvent;
 use wire::job::{JobControl, JobSpec};
+use wire::owner::JobOwner;
 use wire::*;
 
 #[test]

@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use ledger::{Genesis, MarketRules};
 use node::SettingsError;
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use wire::limit::{COPIES_DEFAULT, COPIES_MAX, MIB, SEGMENT_CHUNKS_MAX};
+use wire::owner::NamedUser;
 use wire::record::AdmittedKey;
 use wire::{BootNonce, BuildName, ClientKey, Duration, NodeId};
 
@@ -31,6 +32,11 @@ pub struct Config {
     /// Directory with the public certificates (`*.key`) of the first nodes and operators. The
     /// leader imports them into the log.
     pub certificates_dir: Option<PathBuf>,
+    /// The Unix user who has started the cluster, as `USER:ID`. The jobs of the account `operator`
+    /// that have host options run as this user, until `zg user set-unix-user` changes that.
+    #[serde(default, deserialize_with = "starter")]
+    #[schemars(with = "Option<String>")]
+    pub starter: Option<NamedUser>,
     /// Address of its control socket, such as `tcp://0.0.0.0:PORT`.
     pub bind: String,
     /// Host name or IP address at which other machines reach it. Default: the host in `bind`; if
@@ -98,6 +104,10 @@ impl Config {
         config.text = std::fs::read_to_string(path).unwrap_or_default();
         Ok(config)
     }
+}
+
+fn starter<'de, D: Deserializer<'de>>(from: D) -> Result<Option<NamedUser>, D::Error> {
+    node::settings::text(from).map(Some)
 }
 
 /// Another master of the group.
@@ -370,6 +380,8 @@ pub struct CoreConfig {
     pub pid: u32,
     /// The keys of the first nodes and operators, from this master's certificate directory.
     pub seeds: Vec<AdmittedKey>,
+    /// See `Config::starter`.
+    pub starter: Option<NamedUser>,
     /// The key that verifies the receipts with which storage nodes confirm uploads.
     pub receipt_key: [u8; 32],
     /// Number of storage nodes that keep a copy of each file.
@@ -402,6 +414,7 @@ impl CoreConfig {
             secret_key: [0; 32],
             pid: 0,
             seeds: Vec::new(),
+            starter: None,
             receipt_key,
             copies: COPIES_DEFAULT,
             genesis: None,

@@ -130,6 +130,7 @@ fn serve(config: &Config, report: ProgramReport) -> Result<(), Box<dyn Error>> {
         public_key,
         secret_key,
         seeds,
+        starter: config.starter.clone(),
         pid: std::process::id(),
         receipt_key,
         copies: config.copies,

@@ -3,11 +3,11 @@
 use wire::allocator::{AllocatorPlan, WorkerDemand};
 use wire::change::{AccessChange, JobStep, NewInvitation, NodeStep};
 use wire::job::JobSpec;
-use wire::query::{GetDemand, GetOwnAccount, ListEvents};
+use wire::query::{GetDemand, GetJob, GetOwnAccount, ListEvents};
 use wire::quota::{LimitKind, LimitSetting, QuotaChange};
 use wire::record::NodeRecord;
 use wire::result::ChunkResult;
-use wire::{ClientKey, Duration, NodeId, Role};
+use wire::{AccountId, ClientKey, Duration, NodeId, Role};
 
 use crate::scenario::frames::*;
 use crate::scenario::group::job;
@@ -38,6 +38,7 @@ pub fn add_guest(master: &mut Scenario, number: u16) -> NodeRecord {
         NodeId(*key(3).0.first_chunk().unwrap()),
         Some(format!("a-{number}")),
     );
+    master.receives_from(ANN, change_access(AccessChange::SetAllocator(a_plan())));
     let invitation = NewInvitation::new(account("ann"), key(1), Role::Worker, 3_600);
     let invite = AccessChange::Invite(NewInvitation {
         allocation: allocation.clone(),
@@ -117,6 +118,76 @@ fn a_guest_is_forgotten_after_ten_minutes_of_silence_towards_one_leader() {
     let is_listed =
         [silent.node, alive.node, W1].map(|node| master.core.state().nodes.contains_key(&node));
     assert_eq!(is_listed, [false, true, true]);
+}
+
+const INVITATION: ClientKey = ClientKey([0xb0; 32]);
+const GUEST: ClientKey = ClientKey([0xb1; 32]);
+
+/// The first account starts an allocator, and invites the guest of an allocation.
+fn with_allocation(serves_all: bool) -> Scenario {
+    let mut master = with_ann();
+    let plan = AllocatorPlan {
+        serves_all,
+        ..a_plan()
+    };
+    master.receives(CLIENT_PEER, change_access(AccessChange::SetAllocator(plan)));
+
+    let invitation = NewInvitation {
+        allocation: Some("a-1".into()),
+        ..NewInvitation::new(AccountId::Operators, INVITATION, Role::Worker, 30 * 86_400)
+    };
+    master.receives(CLIENT_PEER, change_access(AccessChange::Invite(invitation)));
+    master
+}
+
+fn guest_joins(master: &mut Scenario) -> String {
+    let join = AccessChange::Join {
+        key: GUEST,
+        node: W1,
+        is_guest: true,
+    };
+    master
+        .receives_from(INVITATION, change_access(join))
+        .concat()
+}
+
+/// Registers a guest that offers to serve everybody. Returns the only account that it does serve,
+/// and whether it can read a job of Ann.
+fn reach_of_guest(serves_all: bool) -> (Option<AccountId>, bool) {
+    let mut master = with_allocation(serves_all);
+    master.receives_from(ANN, submit(1, job(1), &a_spec(1)));
+    assert_eq!(guest_joins(&mut master), "1: committed #1 changed 1");
+
+    let record = NodeRecord {
+        public_key: GUEST,
+        ..a_node(W1, Role::Worker, 1)
+    };
+    master.registers(W1_PEER, &record);
+
+    // Nodes pass a key to their cores only if the masters have listed it with an account.
+    let admitted = master.core.state().directory.admitted(Role::Storage);
+    let listed = admitted.iter().find(|it| it.key == GUEST).unwrap();
+    assert_eq!(listed.account.get() == 0, serves_all);
+
+    let anns_job = master.asks_as(GUEST, Role::Worker, GetJob { job: job(1) });
+    (master.core.state().nodes[&W1].account, anns_job.is_ok())
+}
+
+#[test]
+fn a_guest_serves_no_more_accounts_than_its_allocator() {
+    assert_eq!(reach_of_guest(false), (Some(AccountId::Operators), false));
+    assert_eq!(reach_of_guest(true), (None, true));
+}
+
+#[test]
+fn the_invitation_of_an_allocation_is_valid_only_while_its_allocator_runs() {
+    let mut master = with_allocation(false);
+    master.wait(MINUTE);
+    assert!(guest_joins(&mut master).contains("the allocator of a-1 has stopped"));
+
+    let renewal = AccessChange::SetAllocator(a_plan());
+    master.receives(CLIENT_PEER, change_access(renewal));
+    assert_eq!(guest_joins(&mut master), "1: committed #1 changed 1");
 }
 
 /// Ann's allocator starts workers with 8 CPUs that have an hour left.

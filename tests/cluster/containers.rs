@@ -35,6 +35,7 @@ fn mounts_below(folder: &Path) -> Vec<String> {
 
 /// Runs images, and asserts what their programs see and how they end, whichever executor runs them.
 pub fn expect_images_run(dev: &Dev, executor: &str) {
+    dev.map_to_root();
     let settings = r#"{"Env":["PATH=/bin","OF_IMAGE=yes"],"Cmd":["/bin/echo","its own command"]}"#;
     an_image(dev.folder(), "image", settings, &[]);
     an_image(
@@ -147,6 +148,8 @@ fn crun_runs_images() {
 #[ignore = "needs root"]
 fn programs_do_not_affect_each_other_and_start_errors_are_clear() {
     let dev = with_plain_image(1);
+    dev.map_to_root();
+
     // If a program changes no file, the next program reuses the container's directories, with modes
     // and owners reset.
     let script =

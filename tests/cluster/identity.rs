@@ -67,7 +67,7 @@ fn a_removed_person_leaves_the_money_to_the_heir() {
 #[test]
 fn a_second_operator_signs_as_the_operator() {
     let dev = Dev::start(1);
-    let line = "add paid; zg invite operator; by second login operator.invitation; by second ledger account issue paid '1 ZIG'";
+    let line = "add paid; zg key add; by second login operator.invitation; by second ledger account issue paid '1 ZIG'";
     shell(&dev, line).expect_success();
     assert_eq!(balance(&dev, "paid"), "11.0000 ZIG");
 }

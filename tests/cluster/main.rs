@@ -34,6 +34,7 @@ mod reference;
 mod requests;
 mod reservations;
 mod results;
+mod rights;
 mod scheduling;
 mod secrets;
 mod segments;

@@ -129,13 +129,9 @@ fn three_servers_survive_the_first_and_removed_nodes_stay_down() {
     me.zg("user add ann").expect_success();
     me.zg("login ann.invitation --name work").expect_success();
     assert!(me.zg("whoami").text().starts_with("ann\n"));
-    me.zg("invite operator")
-        .expect_error(1, &["only operators"]);
-    assert!(
-        me.zg("--cluster a whoami")
-            .text()
-            .starts_with("an operator\n")
-    );
+    me.zg("user set-operator ann")
+        .expect_error(1, &["ask an operator"]);
+    assert!(me.zg("--cluster a whoami").text().starts_with("operator\n"));
 
     me.zg("cluster use other")
         .expect_error(3, &["'other'", "zg cluster list"]);

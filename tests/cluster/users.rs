@@ -25,8 +25,11 @@ fn containers_run_as_the_unix_user_of_their_owner() {
     let own = dev.zg_as("ann", &["run", "--", "id", "-u"]).text();
     assert_eq!(output("ann"), format!("{own}data\n/tmp\n"));
     assert_ne!(output("bob"), output("ann"));
-    // An operator's job runs as the user that the image specifies.
+
+    // Only an account that is mapped to root gets the user that the image specifies.
     let run = ["run", "--image", "web.tar", "--", "id", "-u"];
+    assert_eq!(dev.zg(&run).expect_success().text(), "70000\n");
+    dev.map_to_root();
     assert_eq!(dev.zg(&run).expect_success().text(), "1234\n");
 }
 
@@ -42,10 +45,11 @@ fn an_invitation_works_once() {
             .text()
             .starts_with("ann\ncluster: ann (tcp://127.0.0.1:")
     );
-    assert!(dev.zg(&["whoami"]).text().starts_with(&format!(
-        "an operator\ncluster: {} (",
-        dev.cluster.display()
-    )));
+    assert!(
+        dev.zg(&["whoami"])
+            .text()
+            .starts_with(&format!("operator\ncluster: {} (", dev.cluster.display()))
+    );
     dev.zg_as("ann", &["user", "add", "eve"])
         .expect_error(1, &["ann", "ask an operator"]);
     // Each person has an account of the same name in the ledger.
@@ -412,7 +416,7 @@ fn programs_run_as_the_unix_user_of_their_owner() {
         .expect_error(1, &["ann may not use --cwd", "set-unix-user"]);
     dev.zg_as("ann", &["user", "set-unix-user", "ann", "nobody:65534"])
         .expect_error(1, &["ask an operator"]);
-    dev.zg(&["user", "set-unix-user", "ann", "root:0"])
+    dev.zg(&["user", "set-unix-user", "ann", "daemon:1"])
         .expect_error(2, &["belong to the system"]);
     dev.zg(&["user", "set-unix-user", "ann", "nobody:65534"])
         .expect_success();
@@ -437,15 +441,6 @@ fn programs_run_as_the_unix_user_of_their_owner() {
     .expect("it is ours");
     assert_eq!(dev.zg_as("ann", &write).expect_success().text(), "nobody\n");
 
-    dev.zg(&["user", "set-unix-user", "ann", "nobody:1234"])
-        .expect_success();
-    let output = dev.zg_as("ann", &["run", "--", "true"]);
-    assert!(
-        output
-            .stderr
-            .contains("user nobody has id 65534 on this worker, not 1234"),
-        "{output:?}"
-    );
     dev.zg(&["user", "set-unix-user", "ann", "none"])
         .expect_success();
     assert_eq!(id("ann"), ann);

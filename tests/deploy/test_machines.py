@@ -88,7 +88,7 @@ def test_ten_machines_join_move_and_lose_a_server(site):
     until("all nodes are up", lambda: len(first.nodes()) == 16)
 
     # A fourth storage node has no name, and the operator works on another machine.
-    first.ok("zg invite storage; zg invite operator")
+    first.ok("zg invite storage; zg key add")
     desk, mover = machines["worker0"], machines["worker1"]
     copy("operator.invitation", first, desk)
     copy("storage.invitation", first, mover)

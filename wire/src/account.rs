@@ -8,10 +8,14 @@ use crate::tagged::field_as;
 /// Maximum length of a user name, in bytes.
 const NAME_LENGTH_MAX: usize = 32;
 
+/// The name under which people know the first account.
+pub const FIRST_ACCOUNT_NAME: &str = "operator";
+
 /// An account of the cluster. Names are never used again, so the name identifies the account.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum AccountId {
-    /// The one account that all operators share.
+    /// The account with which a cluster starts. It is always an operator, and it owns the nodes of
+    /// the cluster. Its name is empty in messages, and `FIRST_ACCOUNT_NAME` for people.
     #[default]
     Operators,
     User(UserName),
@@ -46,11 +50,19 @@ impl fmt::Debug for UserName {
 }
 
 impl AccountId {
+    /// Reads what `Display` writes: a user name, or `FIRST_ACCOUNT_NAME`.
+    pub fn from_display(text: &str) -> Result<Self, UserNameError> {
+        if text == FIRST_ACCOUNT_NAME {
+            return Ok(Self::Operators);
+        }
+        text.parse()
+    }
+
     pub fn is_operators(self) -> bool {
         self == Self::Operators
     }
 
-    /// The name, padded with zeros, as packed messages have it. The operators have only zeros.
+    /// The name, padded with zeros, as packed messages have it. The first account has only zeros.
     pub fn padded(self) -> [u8; NAME_LENGTH_MAX] {
         match self {
             Self::Operators => [0; NAME_LENGTH_MAX],
@@ -68,7 +80,7 @@ impl AccountId {
         }
     }
 
-    /// The user name. `None` for the operators.
+    /// The user name. `None` for the first account.
     pub fn name(&self) -> Option<&str> {
         match self {
             Self::Operators => None,
@@ -98,7 +110,7 @@ impl FromStr for AccountId {
 /// The name as messages show it.
 impl fmt::Display for AccountId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name().unwrap_or("an operator"))
+        f.pad(self.name().unwrap_or(FIRST_ACCOUNT_NAME))
     }
 }
 
@@ -109,12 +121,18 @@ field_as!(
     from |name| if name.is_empty() { Some(AccountId::Operators) } else { name.parse().ok() }
 );
 
-/// Those with whom a job is shared.
+/// Those with whom a job is shared, or whom a worker may serve.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Oneof, bilrost::Message)]
 pub enum Audience {
     Everybody,
     #[bilrost(1)]
     Account(AccountId),
+}
+
+impl Audience {
+    pub fn includes(self, account: AccountId) -> bool {
+        self == Self::Everybody || self == Self::Account(account)
+    }
 }
 
 #[cfg(test)]

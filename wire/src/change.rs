@@ -3,6 +3,7 @@
 use crate::BootNonce;
 use crate::allocator::AllocatorPlan;
 use crate::job::JobControl;
+use crate::owner::NamedUser;
 use crate::quota::QuotaChange;
 use crate::secret::NewSecret;
 use crate::usage::{Budget, BudgetUnit, ProjectStep};
@@ -207,14 +208,24 @@ pub enum AccessChange {
     /// Ends a session of the web page that was begun with the token of this key.
     #[bilrost(tag(17), message)]
     EndPageSession { key: ClientKey, session: u64 },
+    /// Grants or withdraws the rights of an operator.
+    #[bilrost(tag(18), message)]
+    SetOperator {
+        account: AccountId,
+        is_operator: bool,
+    },
+    /// Maps the first account to the Unix user who has started the cluster, for jobs with host
+    /// options. Changes nothing if its user has ever been set. Only the leader proposes this.
+    #[bilrost(19)]
+    MapStarter(NamedUser),
 }
 
-choice_record!(AccessChange, 1 - 17);
+choice_record!(AccessChange, 1 - 19);
 
 /// An invitation to create.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct NewInvitation {
-    /// The account to join. Nodes that join the operators serve all accounts.
+    /// The account to join. Nodes that join the first account belong to the cluster.
     #[bilrost(1)]
     pub account: AccountId,
     #[bilrost(2)]
@@ -232,6 +243,9 @@ pub struct NewInvitation {
     /// guests.
     #[bilrost(6)]
     pub allocation: Option<String>,
+    /// True if workers of the first account serve only that account, as those of all others do.
+    #[bilrost(7)]
+    pub is_private: bool,
 }
 
 impl NewInvitation {
@@ -244,6 +258,7 @@ impl NewInvitation {
             uses: 1,
             seconds,
             allocation: None,
+            is_private: false,
         }
     }
 }
@@ -262,13 +277,4 @@ pub struct NewToken {
     pub seconds: Option<u64>,
     #[bilrost(5)]
     pub note: String,
-}
-
-/// A Unix user that exists on the workers' machines.
-#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
-pub struct NamedUser {
-    #[bilrost(1)]
-    pub id: u32,
-    #[bilrost(2)]
-    pub name: String,
 }

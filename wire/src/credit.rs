@@ -5,6 +5,9 @@
 //! the worker after it has processed the commands up to a sequence number, so a load balancer
 //! subtracts only what it has sent since.
 
+use std::collections::BTreeMap;
+
+use crate::owner::UserRefusal;
 use crate::resources::WHOLE;
 use crate::{AccountId, DecodeError, Duration, Instant, JobId, Reader, Record, Resources, Writer};
 
@@ -32,15 +35,17 @@ pub struct Credit {
     /// The end of the worker; `None` = it has none.
     #[bilrost(4)]
     pub ends_at: Option<Instant>,
-    /// The last `UNREADABLE_MAX` jobs that the worker could not decode. It holds none of their
-    /// chunks.
+    /// The last `REFUSED_MAX` jobs that the worker cannot run. It holds none of their chunks.
     #[bilrost(5)]
-    pub unreadable: Vec<JobId>,
+    pub refused: Vec<JobId>,
+    /// Those of `refused` whose Unix user it cannot take. It cannot decode the others.
+    #[bilrost(6)]
+    pub refused_users: BTreeMap<JobId, UserRefusal>,
 }
 
 /// No more commands than this are unacknowledged, so the credit that acknowledges an assignment
 /// lists its job.
-pub const UNREADABLE_MAX: usize = 64;
+pub const REFUSED_MAX: usize = 64;
 
 /// The resources of a worker that no chunk holds.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]

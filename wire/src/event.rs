@@ -3,46 +3,13 @@
 use std::borrow::Cow;
 
 use crate::job::JobControl;
+use crate::owner::JobOwner;
 use crate::quota::Quotas;
 use crate::record::NodeRecord;
 use crate::{
-    AccountId, BootNonce, ChunkRange, ChunkSet, ChunkState, DecodeError, JobId, JobState, Message,
-    NodeId, Reader, Record, WallTime, Writer, choice_record,
+    BootNonce, ChunkRange, ChunkSet, ChunkState, DecodeError, JobId, JobState, Message, NodeId,
+    Reader, Record, WallTime, Writer, choice_record,
 };
-
-/// The first Unix user id that the cluster allocates to accounts; it belongs to the operators.
-/// Linux distributions assign the ids from here to 99,999 neither to users nor to containers.
-pub const USER_ID_FIRST: u32 = 70_000;
-
-/// The account and Unix user that a job runs as.
-#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
-pub struct JobOwner {
-    #[bilrost(1)]
-    pub account: AccountId,
-    /// Unix user id under which the job's programs run, on workers that run as root; `None` = the
-    /// worker's own user.
-    #[bilrost(2)]
-    pub user_id: Option<u32>,
-    /// Name of this Unix user. `None` = the cluster allocated the id to the account, and no such
-    /// user has to exist on the machine.
-    #[bilrost(3)]
-    pub user_name: Option<String>,
-}
-
-impl JobOwner {
-    /// Adjusts the owner for one job: if an operator's job uses the machine's files, it runs as the
-    /// worker's own user.
-    pub fn of_job(self, uses_machine: bool) -> Self {
-        if self.account.is_operators() && uses_machine {
-            Self {
-                user_id: None,
-                ..self
-            }
-        } else {
-            self
-        }
-    }
-}
 
 /// An effect of a log entry. In a snapshot: a part of the current state.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
@@ -260,6 +227,7 @@ mod tests {
                     account: "ann".parse().unwrap(),
                     user_id: Some(200_001),
                     user_name: Some("ann".into()),
+                    ..JobOwner::default()
                 },
                 frame: b"frame".into(),
                 ended: vec![(ChunkState::Failed, ChunkSet::full(2))],

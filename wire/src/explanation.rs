@@ -35,6 +35,9 @@ pub struct Explanation {
     /// Workers that cannot decode the job, and get none of its chunks.
     #[bilrost(10)]
     pub unreadable_on: Vec<String>,
+    /// Workers that cannot take the job's Unix user, and get none of its chunks.
+    #[bilrost(11)]
+    pub refused_by: Vec<RefusingWorker>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Oneof, bilrost::Message)]
@@ -79,4 +82,13 @@ pub struct PausedWorker {
     /// True if other jobs fail there too that succeed elsewhere.
     #[bilrost(3)]
     pub is_suspect: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct RefusingWorker {
+    #[bilrost(1)]
+    pub name: String,
+    /// See `UserRefusal::text`.
+    #[bilrost(2)]
+    pub why: String,
 }

@@ -35,6 +35,7 @@ pub mod log;
 mod master;
 mod master_link;
 mod message;
+pub mod owner;
 pub mod page_session;
 pub mod query;
 pub mod quota;

@@ -37,9 +37,9 @@ messages! {
         job_number: u64;
         /// The body is omitted because this boot of the worker already has it.
         is_known: Bit32;
-        /// Unix user id under which the job's programs run if the worker runs as root; 0 = the worker's own user.
+        /// Unix user id under which the job's programs run if the worker can change its user. 0 without a name = no user is stated.
         user_id: u32;
-        /// Name of this Unix user, padded with zeros. Empty = the cluster allocated the id to the job's account, and no such user has to exist on the machine.
+        /// Name of this Unix user, padded with zeros. Empty = the cluster allocated the id to the job's account, and the machine must have no such user.
         user_name: [u8; 32];
         /// MAC which proves that these chunks were assigned to this worker. The worker sends it back with the results.
         seal: [u8; 16];
@@ -49,7 +49,7 @@ messages! {
         time_limit_ms: u64;
         /// 0 = each chunk holds resources of its own. Otherwise the chunks are prefetched behind this many chunks of the job that hold resources.
         behind: u32;
-        /// Name of the job's account, padded with zeros; empty for the operators.
+        /// Name of the job's account, padded with zeros; empty for the first account.
         account: [u8; 32];
         /// The worker belongs to another account than the job, so the job sees neither its files nor its network.
         is_foreign: bool;

@@ -401,6 +401,9 @@ pub struct ListCachedJobs {
     pub arguments: Vec<Vec<u8>>,
     #[bilrost(3)]
     pub page: Paging,
+    /// Lists the jobs of this job's owner instead of the sender's. See `JobSpec::rerun_of`.
+    #[bilrost(4)]
+    pub rerun_of: Option<JobId>,
 }
 
 /// Lists the secrets of the sender's account, without their values.

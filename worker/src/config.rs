@@ -4,14 +4,17 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use node::SettingsError;
 use node::settings::Server;
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
 use wire::NodeId;
+use wire::owner::{USER_ID_COUNT, USER_ID_FIRST};
 
 /// The settings file.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
@@ -105,6 +108,14 @@ pub struct Config {
     /// `--trust-all-accounts`.
     #[serde(default)]
     pub trust_all_accounts: bool,
+    /// Whether it runs the programs of accounts that are mapped to root. Otherwise their jobs do not
+    /// fit it.
+    #[serde(default)]
+    pub allow_root: bool,
+    /// The first of the 30,000 Unix user ids that it gives to accounts. No user or group of the
+    /// machine may have one of them.
+    #[serde(default = "user_id_first", deserialize_with = "parse_user_id_first")]
+    pub user_id_first: u32,
     /// Further files and directories that programs in a sandbox must not see.
     #[serde(default)]
     pub hidden: Vec<PathBuf>,
@@ -159,6 +170,25 @@ pub struct ListedGpu {
     pub uuid: String,
     /// The number in the name of its device file.
     pub minor: u32,
+}
+
+fn user_id_first() -> u32 {
+    USER_ID_FIRST
+}
+
+fn parse_user_id_first<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
+    // Smaller ids belong to the system, and many programs take larger ones for negative.
+    const IDS: RangeInclusive<u32> = 1_000..=i32::MAX as u32 - USER_ID_COUNT;
+
+    let first = u32::deserialize(from)?;
+    if !IDS.contains(&first) {
+        return Err(D::Error::custom(format!(
+            "user_id_first is {first}, but must be from {} to {}",
+            IDS.start(),
+            IDS.end()
+        )));
+    }
+    Ok(first)
 }
 
 fn default_memory() -> u64 {

@@ -38,6 +38,7 @@ use inputs::stage::StageOrder;
 use outputs::{OutputState, ReadRequest};
 use runs::RunState;
 use runs::chunk_run::ChunkRun;
+use runs::user::UserError;
 use storage::StorageList;
 use sweep::Sweeper;
 
@@ -333,6 +334,29 @@ impl Shell {
         self.settle()
     }
 
+    /// Finds the Unix user of a job, and then fetches its files.
+    fn stage(&mut self, job: Arc<JobDetails>) {
+        // Other errors may pass, so each run tries again.
+        if let Err(error @ UserError::Refused { refusal, .. }) = self.runs.user_of(&job) {
+            tracing::warn!(job = job.number, "cannot run the job: {error}");
+            let job = job.id;
+            let event = Event::UserRefused { job, refusal };
+            return self.pending.push_back(Pending::Event(event));
+        }
+
+        if !job.has_files() {
+            let event = Event::Staged { job: job.id };
+            return self.pending.push_back(Pending::Event(event));
+        }
+
+        let level = if job.spec.host.no_sandbox {
+            SandboxLevel::None
+        } else {
+            self.runs.level
+        };
+        self.inputs.stager.push(StageOrder::Job(job, level));
+    }
+
     fn settle(&mut self) -> Result<(), ShellError> {
         while let Some(pending) = self.pending.pop_front() {
             match pending {
@@ -398,15 +422,7 @@ impl Shell {
                 tracing::info!(job = %details.id, number = details.number, "new job");
                 self.jobs.insert(details.id, Arc::from(details));
             }
-            Action::Stage { job } => {
-                let job = self.details(job);
-                let level = if job.spec.host.no_sandbox {
-                    SandboxLevel::None
-                } else {
-                    self.runs.level
-                };
-                self.inputs.stager.push(StageOrder::Job(job, level));
-            }
+            Action::Stage { job } => self.stage(self.details(job)),
             Action::RemoveJob { job } => {
                 self.jobs.remove(&job);
                 self.runs.users.remove(&job);

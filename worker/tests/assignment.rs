@@ -1,8 +1,9 @@
 //! Commands from load balancers: sequence numbers, epochs, duplicates, retracts and kills.
 
 use crate::scenario::{BOOT, LB1, LB2, MASTER, Scenario, a_worker, job};
+use wire::owner::UserRefusal;
 use wire::{BootNonce, Duration, ErrorCode, FixedPart, NodeId, PeerId, WorkerRequest};
-use worker::core::RunEnd;
+use worker::core::{Event, RunEnd};
 
 const J1: u8 = 1;
 
@@ -329,4 +330,27 @@ fn after_a_kill_only_outputs_are_reported() {
         worker.ask_inventory(LB1, 1),
         ["lb1: inventory epoch 1 seen 1 confirmed 41"]
     );
+}
+
+#[test]
+fn a_job_whose_user_is_refused_is_returned_without_a_result() {
+    let mut worker = a_worker().with(|it| it.checks_users = true).build();
+    worker.assign(1, job(J1), 0, 3);
+    assert_eq!(worker.worker.running_count(), 0);
+
+    let refusal = UserRefusal::Root;
+    let refused = Event::UserRefused {
+        job: job(J1),
+        refusal,
+    };
+    assert_eq!(worker.step(refused), [""; 0]);
+
+    // This one was sent before the load balancer knew.
+    assert_eq!(worker.assign(2, job(J1), 3, 1), [""; 0]);
+    worker.tick();
+
+    let credit = worker.credit();
+    assert_eq!(credit.refused, [job(J1)]);
+    assert_eq!(credit.refused_users, [(job(J1), refusal)].into());
+    assert_eq!(credit.jobs, []);
 }

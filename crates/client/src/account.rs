@@ -10,10 +10,10 @@ use node::invitation::InvitationFile;
 use node::settings::Server;
 use node::settings::file::masters_line;
 use node::{Certificate, Invitation};
-use wire::change::{AccessChange, NamedUser, NewInvitation, NewToken, Sharing};
+use wire::change::{AccessChange, NewInvitation, NewToken, Sharing};
+use wire::owner::NamedUser;
 use wire::query::{FindTokenOwner, GetOwnAccount, ListAccounts, ListEvents, TokenAccount};
-use wire::quota::LimitKind;
-use wire::quota::QuotaChange;
+use wire::quota::{LimitKind, QuotaChange};
 use wire::record::{AccountRecord, EventRecord};
 use wire::secret::NewSecret;
 use wire::{
@@ -67,7 +67,7 @@ fn write_new(path: &Path, text: &str) -> Result<(), ClientError> {
 
 impl Connection {
     /// Invites a person (role `Client`) or nodes, and creates the account if it does not exist.
-    /// Nodes that are invited for the operators serve all accounts. Until it expires, the
+    /// Nodes that are invited for the first account belong to the cluster. Until it expires, the
     /// invitation can register up to `uses` keys.
     pub fn invite(
         &mut self,
@@ -79,6 +79,20 @@ impl Connection {
         self.add_invitation(|key| NewInvitation {
             uses,
             ..NewInvitation::new(account, key, role, valid.as_secs())
+        })
+    }
+
+    /// Invites workers that serve only `owner`.
+    pub fn invite_private_workers(
+        &mut self,
+        owner: AccountId,
+        uses: u32,
+        valid: Duration,
+    ) -> Result<Invitation, ClientError> {
+        self.add_invitation(|key| NewInvitation {
+            uses,
+            is_private: owner.is_operators(),
+            ..NewInvitation::new(owner, key, Role::Worker, valid.as_secs())
         })
     }
 
@@ -168,6 +182,18 @@ impl Connection {
         user: Option<NamedUser>,
     ) -> Result<bool, ClientError> {
         self.change_access(&AccessChange::SetUnixUser { account, user })
+    }
+
+    /// Grants or withdraws the rights of an operator. Returns false if nothing was new.
+    pub fn set_operator(
+        &mut self,
+        account: AccountId,
+        is_operator: bool,
+    ) -> Result<bool, ClientError> {
+        self.change_access(&AccessChange::SetOperator {
+            account,
+            is_operator,
+        })
     }
 
     /// Changes limits of accounts and pools of the cluster, all or none. Returns false if nothing

@@ -197,10 +197,11 @@ impl Connection {
             .map(|(name, (size, _))| (name, size))
             .collect();
 
-        // Only the masters know which workers of other accounts a paid job may use.
-        let is_checked =
-            |draft: &&JobDraft| !draft.spec.start.waits_for_workers && draft.spec.payment.is_none();
-        for JobDraft { spec, .. } in drafts.iter().filter(is_checked) {
+        // Only the masters know which workers a paid job, or the job of another account, may use.
+        let is_checked = |spec: &&JobSpec| {
+            !spec.start.waits_for_workers && spec.payment.is_none() && spec.rerun_of.is_none()
+        };
+        for spec in drafts.iter().map(|draft| &draft.spec).filter(is_checked) {
             let time_limit = spec.limits.time_limit_ms.map(Duration::from_millis);
             let demand = JobDemand {
                 shape: &JobShape::of(spec),
@@ -290,6 +291,7 @@ impl Connection {
     pub fn definition(&mut self, record: &JobRecord) -> Result<JobDraft, ClientError> {
         let mut draft = self.as_submitted(record)?;
         draft.spec.set_control(record.control);
+        draft.spec.rerun_of = None;
         Ok(draft)
     }
 

@@ -1,7 +1,7 @@
 //! Why the chunks of a job wait.
 
 use wire::allocator::{AllocatorPlan, AllocatorRecord};
-use wire::explanation::{Explanation, Obstacle, PausedWorker};
+use wire::explanation::{Explanation, Obstacle, PausedWorker, RefusingWorker};
 use wire::record::{JobRecord, NodeRecord, StatusRecord};
 use wire::{
     ChunkState, DependencyKind, Duration, ExplainJob, FixedPart, JobId, JobState, NodeState,
@@ -83,6 +83,12 @@ impl WaitReason {
                 "worker {name} cannot decode the job: install the masters' release there, then \
                  zg node restart {name}"
             ));
+        }
+        // If no worker is left, the obstacle has the reason.
+        if !matches!(queue.obstacle, Obstacle::NoWorker { .. }) {
+            for RefusingWorker { name, why } in &queue.refused_by {
+                lines.push(format!("worker {name} {why}"));
+            }
         }
         lines
     }

@@ -24,16 +24,16 @@ struct Replacement {
 }
 
 impl Connection {
-    /// Builds a graph that reruns chunks of `job`. `with_dependents` adds the jobs that were
-    /// aborted because of it. The new jobs have the same dependencies on each other as the old
-    /// ones.
+    /// Builds a graph that reruns chunks of `job`. `with_dependents` adds the jobs of its owner that
+    /// were aborted because of it. The new jobs have the same owner, and the same dependencies on
+    /// each other as the old ones.
     pub fn again(
         &mut self,
         job: &JobRecord,
         rerun: Rerun<'_>,
         with_dependents: bool,
     ) -> Result<GraphDraft, ClientError> {
-        let mut first = self.definition(job)?;
+        let mut first = self.rerun_draft(job)?;
         let mut resumed = Vec::new();
         match rerun {
             Rerun::All => {}
@@ -61,6 +61,7 @@ impl Connection {
         };
         for dependent in others {
             let is_next = dependent.number > job.number
+                && dependent.owner == job.owner
                 && jobs
                     .iter()
                     .any(|job| Some(job.old.number) == dependent.unmet);
@@ -92,13 +93,22 @@ impl Connection {
         })
     }
 
+    /// The definition of a job, as a draft that keeps its owner.
+    fn rerun_draft(&mut self, job: &JobRecord) -> Result<JobDraft, ClientError> {
+        let mut draft = self.definition(job)?;
+        if job.owner != self.own_account()? {
+            draft.spec.rerun_of = Some(job.job);
+        }
+        Ok(draft)
+    }
+
     /// Builds the replacement of a job that was aborted because of one of `jobs`.
     fn dependent_again(
         &mut self,
         dependent: &JobRecord,
         jobs: &[Replacement],
     ) -> Result<JobDraft, ClientError> {
-        let mut draft = self.definition(dependent)?;
+        let mut draft = self.rerun_draft(dependent)?;
         renew_dependencies(&mut draft, jobs)?;
         renew_results(&mut draft, jobs)?;
 

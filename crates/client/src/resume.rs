@@ -34,7 +34,7 @@ impl Connection {
         let number = earlier.number;
         Ok(if !earlier.state.is_terminal() {
             Err(NotResumable::NotEnded { number })
-        } else if earlier.owner != self.own_account()? {
+        } else if draft.spec.rerun_of != Some(earlier.job) && earlier.owner != self.own_account()? {
             Err(NotResumable::OtherOwner)
         } else if draft.spec.redundancy.is_some() {
             Err(NotResumable::Redundant)

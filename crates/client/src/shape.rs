@@ -161,6 +161,11 @@ fn queue(queue: &Explanation) -> QueueJson {
             .map(|worker| worker.name.clone())
             .collect(),
         unreadable_on: queue.unreadable_on.clone(),
+        refused_by: queue
+            .refused_by
+            .iter()
+            .map(|worker| (worker.name.clone(), worker.why.clone()))
+            .collect(),
     }
 }
 

@@ -19,7 +19,6 @@ use axum::http::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN};
 use axum::http::{HeaderMap, Method};
 use client::key::{self, Secret};
 use crypto_box::aead::OsRng;
-use ledger::Name;
 use ledger::action::text::{from_hex, hex};
 use node::{Certificate, Clock};
 use wire::query::TokenAccount;
@@ -34,8 +33,6 @@ use crate::token::{AccessToken, TokenOwner};
 /// How long a token stays cached. A revoked token may be accepted for this long.
 const CACHE_TIME: Duration = Duration::from_secs(1);
 const CACHED_TOKENS_MAX: usize = 1024;
-/// The account that operators use in the ledger.
-const OPERATOR: &str = "operator";
 /// Size of an encrypted `Session`, in bytes.
 const SEALED_SIZE: usize = size_of::<Secret>() + size_of::<u64>() + crypto_box::SEALBYTES;
 /// Name of the cookie that authorizes the page's downloads and event stream. Scripts cannot add a
@@ -290,18 +287,11 @@ async fn session_owner(pool: &Pool, session: Session) -> Result<Option<TokenOwne
 }
 
 fn owner_of(token: AccessToken, record: AccountRecord) -> Result<TokenOwner, Problem> {
-    let AccountRecord { account, keys, .. } = record;
-    let KeyRecord { scope, ends_at, .. } = *keys.first().ok_or_else(unknown)?;
+    let KeyRecord { scope, ends_at, .. } = *record.keys.first().ok_or_else(unknown)?;
 
-    let is_operator = account.is_operators();
-    let account = if is_operator {
-        OPERATOR.parse()?
-    } else {
-        Name::of(account)
-    };
     Ok(TokenOwner {
-        account,
-        is_operator,
+        account: client::usage::name_in_ledger(record.account),
+        is_operator: record.is_operator(),
         scope,
         ends_at,
         token,

@@ -20,7 +20,7 @@ impl fmt::Debug for AccessToken {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TokenOwner {
     pub account: Name,
-    /// True if the token acts for the operators.
+    /// True if the token belongs to an operator.
     pub is_operator: bool,
     pub scope: Scope,
     /// When the token expires; `None` = never.

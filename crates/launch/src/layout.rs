@@ -20,6 +20,8 @@ use node::Certificate;
 use node::directory::{CERTIFICATES, ProcessDir, SETTINGS};
 use node::settings::Server;
 use node::settings::file::{MasterEntry, ProcessSettings, masters_line};
+use rustix::process::geteuid;
+use wire::owner::NamedUser;
 use wire::{ErrorCode, Hash, NodeId, Role};
 
 use plan::FreePorts;
@@ -284,6 +286,7 @@ impl Layout {
             .collect();
         let mut text = ProcessSettings {
             certificates_dir: CERTIFICATES.into(),
+            starter: Some(starter().to_string()),
             masters,
             ..common
         }
@@ -310,8 +313,10 @@ impl Layout {
             .of_role(Role::Storage)
             .filter(|_| choices.reads_storage_dirs);
         ProcessSettings {
-            // Only `zg dev` shares a machine, and all its accounts are one person.
-            trust_all_accounts: share.is_some().then_some(true),
+            // Only `zg dev` shares a machine, and all its accounts are one person. Root needs no
+            // such trust with a sandbox, and must not give it without one.
+            trust_all_accounts: (share.is_some() && !geteuid().is_root()).then_some(true),
+            allow_root: Some(true),
             slots: share.as_ref().map(|share| share.slots),
             memory: share.as_ref().map(|share| share.memory),
             cpus: share.map(|share| share.cpus).unwrap_or_default(),
@@ -371,6 +376,16 @@ impl Layout {
         } else {
             Ok(())
         }
+    }
+}
+
+/// The Unix user that runs this process. One that the machine does not list is named by its id.
+fn starter() -> NamedUser {
+    let id = geteuid().as_raw();
+    let name = node::users::own_name().and_then(|name| String::from_utf8(name).ok());
+    NamedUser {
+        id,
+        name: name.unwrap_or_else(|| id.to_string()),
     }
 }
 

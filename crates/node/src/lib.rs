@@ -43,6 +43,7 @@ mod socket;
 mod traffic;
 pub mod trial;
 mod unread;
+pub mod users;
 mod zap;
 
 // Only libzmq calls it, so it would not be linked otherwise.

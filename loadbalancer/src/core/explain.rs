@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::explanation::{Explanation, Obstacle, PausedWorker};
+use wire::explanation::{Explanation, Obstacle, PausedWorker, RefusingWorker};
 use wire::quota::LimitKind;
 use wire::resources::ResourceName;
 use wire::{ErrorCode, ExplainJob, JobExplained, JobId, Kind, NodeId, PeerId, Record, error_frame};
@@ -80,11 +80,15 @@ impl LoadBalancer {
                 is_suspect: self.blames.is_suspect(node),
             })
         });
-        let unable = view
-            .unreadable_on
+        let refusing = view
+            .refusals
             .keys()
-            .filter_map(|node| self.workers.get(node))
-            .filter(|it| !it.can_read(view));
+            .filter_map(|node| self.workers.get(node));
+        let unreadable_on = refusing
+            .clone()
+            .filter(|worker| worker.refusal_of(view).is_some_and(|it| it.user.is_none()))
+            .map(|worker| worker.name.clone());
+        let refused_by = refusing.filter_map(|worker| user_refusal(worker, view));
 
         let mut explanation = Explanation {
             obstacle: self.obstacle(job, view),
@@ -99,10 +103,8 @@ impl LoadBalancer {
             kept_worker: None,
             room_in_ms: None,
             paused_workers: paused.take(PAUSED_MAX).collect(),
-            unreadable_on: unable
-                .take(PAUSED_MAX)
-                .map(|worker| worker.name.clone())
-                .collect(),
+            unreadable_on: unreadable_on.take(PAUSED_MAX).collect(),
+            refused_by: refused_by.take(PAUSED_MAX).collect(),
         };
 
         if matches!(explanation.obstacle, Obstacle::Scarce { .. }) {
@@ -163,14 +165,21 @@ impl LoadBalancer {
             };
         }
 
+        let example = fitting.iter().find_map(|worker| user_refusal(worker, view));
         let fitting: Vec<&WorkerView> = fitting
             .into_iter()
-            .filter(|worker| worker.can_read(view))
+            .filter(|worker| worker.refusal_of(view).is_none())
             .collect();
         if fitting.is_empty() {
-            return Obstacle::NoWorker {
-                why: "the workers that fit cannot decode the job: they run another release".into(),
+            let why = match example {
+                Some(RefusingWorker { name, why }) => {
+                    format!("no worker can take its Unix user: {name} {why}")
+                }
+                None => {
+                    "the workers that fit cannot decode the job: they run another release".into()
+                }
             };
+            return Obstacle::NoWorker { why };
         }
 
         self.exceeded_quota(view, &fitting)
@@ -276,4 +285,12 @@ impl LoadBalancer {
         });
         despite_room.or(scarce).unwrap_or_default()
     }
+}
+
+/// Why the worker cannot take the Unix user of the job, if it has reported that.
+fn user_refusal(worker: &WorkerView, view: &JobView) -> Option<RefusingWorker> {
+    Some(RefusingWorker {
+        name: worker.name.clone(),
+        why: worker.refusal_of(view)?.user?.text(&view.owner),
+    })
 }

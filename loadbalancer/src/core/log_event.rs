@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use wire::event::{JobOwner, LogEvent};
+use wire::event::LogEvent;
 use wire::graph::GraphBody;
 use wire::job::JobControl;
+use wire::owner::JobOwner;
 use wire::quota::Quotas;
 use wire::record::NodeRecord;
 use wire::{

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use wire::credit::ChunkNeed;
-use wire::event::JobOwner;
 use wire::job::{JobBody, JobControl, JobShape, WorkerKind};
+use wire::owner::{JobOwner, UserRefusal};
 use wire::quota::Quotas;
 use wire::range_map::RangeMap;
 use wire::{
@@ -102,6 +102,15 @@ impl Shortlist {
     }
 }
 
+/// A worker's report that it cannot run a job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct JobRefusal {
+    /// The next boot may have another release, or other settings.
+    pub boot: wire::BootNonce,
+    /// Why it cannot take the job's user; `None` = it cannot decode the job.
+    pub user: Option<UserRefusal>,
+}
+
 /// The data that dispatch needs about a job that has not ended.
 #[derive(Debug)]
 pub struct JobView {
@@ -144,8 +153,8 @@ pub struct JobView {
     pub holding: u64,
     pub prefetched: u64,
     pub trials: Trials,
-    /// The workers that cannot decode it, each with the boot that has said so.
-    pub unreadable_on: BTreeMap<NodeId, wire::BootNonce>,
+    /// The workers that cannot run it.
+    pub refusals: BTreeMap<NodeId, JobRefusal>,
     pub shortlist: Shortlist,
     /// Its entry in the order, while it waits.
     pub listed: Option<WaitingJob>,
@@ -178,7 +187,7 @@ impl JobView {
 
         let view = JobView {
             number,
-            owner: owner.of_job(spec.uses_machine()),
+            owner: owner.of_job(spec.has_host_options()),
             body_start: frame.len() - body.len(),
             frame: frame.into(),
             program_length,
@@ -202,7 +211,7 @@ impl JobView {
             holding: 0,
             prefetched: 0,
             trials: Trials::default(),
-            unreadable_on: BTreeMap::new(),
+            refusals: BTreeMap::new(),
             shortlist: Shortlist::default(),
             listed: None,
         };

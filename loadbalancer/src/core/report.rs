@@ -7,7 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use wire::credit::{CreditReport, UNREADABLE_MAX};
+use wire::credit::{CreditReport, REFUSED_MAX};
+use wire::owner::UserRefusal;
 use wire::range_map::{RangeMap, complement};
 use wire::record::{ChunkItem, holding, records, records_of};
 use wire::{
@@ -16,6 +17,7 @@ use wire::{
 };
 
 use super::LoadBalancer;
+use super::log_view::JobRefusal;
 use super::worker_view::{
     Claim, DeferredList, HeldChunks, HeldState, NumberedCommand, NumberedCredit,
 };
@@ -139,19 +141,24 @@ impl LoadBalancer {
             worker.resend_at = None;
         }
         if is_news {
-            self.take_back_unreadable(node);
+            self.take_back_refused(node);
             self.touch_worker(node);
         }
     }
 
-    /// Releases the chunks of the jobs that the worker cannot decode, without using an attempt.
-    fn take_back_unreadable(&mut self, node: NodeId) {
-        let listed = self.workers[&node]
-            .credit
+    /// Releases the chunks of the jobs that the worker cannot run, without using an attempt.
+    fn take_back_refused(&mut self, node: NodeId) {
+        let Some(credit) = &self.workers[&node].credit else {
+            return;
+        };
+        let refused: Vec<(JobId, Option<UserRefusal>)> = credit
+            .refused
             .iter()
-            .flat_map(|credit| &credit.unreadable)
-            .take(UNREADABLE_MAX);
-        for job in listed.copied().collect::<Vec<JobId>>() {
+            .take(REFUSED_MAX)
+            .map(|job| (*job, credit.refused_users.get(job).copied()))
+            .collect();
+
+        for (job, user) in refused {
             let worker = self
                 .workers
                 .get_mut(&node)
@@ -164,9 +171,13 @@ impl LoadBalancer {
                 .held
                 .remove(job, ChunkRange::new(0, view.chunk_count));
             let ranges: Vec<ChunkRange> = held.into_iter().map(|(range, _)| range).collect();
-            if view.unreadable_on.insert(node, worker.boot) != Some(worker.boot) {
+
+            let boot = worker.boot;
+            let refusal = JobRefusal { boot, user };
+            if view.refusals.insert(node, refusal) != Some(refusal) {
+                let what = user.map_or("decode", |_| "take the Unix user of");
                 let line = format!(
-                    "worker {} cannot decode job {}, and gets none of its chunks",
+                    "worker {} cannot {what} job {}, and gets none of its chunks",
                     worker.name, view.number
                 );
                 self.note(line);

@@ -123,7 +123,7 @@ impl LoadBalancer {
     pub(super) fn may_run(&self, worker: &WorkerView, view: &JobView) -> bool {
         self.demand(view).fits(worker.facts(self.now))
             && self.log.admits(worker.node, &view.shape)
-            && worker.can_read(view)
+            && worker.refusal_of(view).is_none()
     }
 
     /// Number of the job's chunks that may be sent to this worker now, if it has so many.

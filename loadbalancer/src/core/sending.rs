@@ -343,6 +343,13 @@ fn request_frame(
         .kind
         .account
         .is_some_and(|owner| !owner.is_operators() && owner != view.owner.account);
+    // On somebody else's machine, a user of this name or id is another person.
+    let owner = if is_foreign {
+        &view.owner.unmapped()
+    } else {
+        &view.owner
+    };
+
     let known = WorkerRequest {
         count: range.count,
         attempt,
@@ -354,9 +361,8 @@ fn request_frame(
         time_limit_ms: view.time_limit_ms(),
         account: view.owner.account.padded(),
         is_foreign,
-        user_id: view.owner.user_id.unwrap_or(0),
-        // On somebody else's machine, a user of this name is another person.
-        user_name: padded_name(view.owner.user_name.as_deref().filter(|_| !is_foreign)),
+        user_id: owner.user_id.unwrap_or(0),
+        user_name: padded_name(owner.user_name.as_deref()),
         ..empty
     };
     if worker.bodies.get(&job) != Some(&sequence) {

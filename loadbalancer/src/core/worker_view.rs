@@ -19,12 +19,12 @@ use wire::{
 };
 
 use super::load::{Freeing, JobLoad, SentRange, WorkerLoad};
-use super::log_view::{JobView, LogView};
+use super::log_view::{JobRefusal, JobView, LogView};
 use super::rooms::ListedRoom;
 
 /// A worker with this many unanswered commands gets no new ones.
 pub const UNANSWERED_MAX: usize = 64;
-const _: () = assert!(UNANSWERED_MAX <= wire::credit::UNREADABLE_MAX);
+const _: () = assert!(UNANSWERED_MAX <= wire::credit::REFUSED_MAX);
 /// Maximum number of unanswered kills per worker. Further ones are dropped; the next inventory
 /// shows which chunks still have to be killed.
 pub const KILLS_MAX: usize = 4096;
@@ -358,9 +358,10 @@ impl WorkerView {
         self.registered != BootNonce::NONE && is_allowed
     }
 
-    /// False if this boot has said that it cannot decode the job.
-    pub fn can_read(&self, job: &JobView) -> bool {
-        job.unreadable_on.get(&self.node) != Some(&self.boot)
+    /// This boot's report that it cannot run the job, if there is one.
+    pub fn refusal_of(&self, job: &JobView) -> Option<JobRefusal> {
+        let refusal = job.refusals.get(&self.node)?;
+        (refusal.boot == self.boot).then_some(*refusal)
     }
 
     /// The assignments that the worker has not acknowledged yet.

@@ -6,8 +6,9 @@ use std::cell::Cell;
 use loadbalancer::core::{Action, CoreConfig, Event, LoadBalancer, Timings};
 use wire::NodeNames;
 use wire::credit::{Credit, CreditReport, JobCredit, WorkerRoom};
-use wire::event::{JobOwner, LogEvent};
+use wire::event::LogEvent;
 use wire::job::{Invocation, JobAdditions, JobBody, JobControl, JobSpec, Service};
+use wire::owner::JobOwner;
 use wire::record::{ChunkItem, NodeRecord, WorkerOffer, holding, records_bytes, records_of};
 use wire::*;
 

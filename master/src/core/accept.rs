@@ -76,7 +76,7 @@ impl Core {
         // The request that enters the log instead of the one that was received.
         let mut replacement = None;
         let check = match access::check(&self.state, sender.by, sender.scope, &parsed) {
-            Ok(()) => self.check_request(
+            Ok(_) => self.check_request(
                 &parsed,
                 received,
                 sender.by,
@@ -127,14 +127,19 @@ impl Core {
         replacement: &mut Option<Vec<u8>>,
         turn: &Turn<'_>,
     ) -> Check {
+        let owner = match self.state.owner_of_new(by, &request.submits()) {
+            Ok(owner) => owner,
+            Err(refused) => return Ok(Some(refused)),
+        };
+
         match request {
             LogRequest::Submit(submit) => {
                 reply.job = submit.job;
-                self.check_submit(submit, by.account(), turn)
+                self.check_submit(submit, owner, turn)
             }
             LogRequest::SubmitGraph(graph) => {
                 reply.job = graph.graph;
-                self.check_graph(graph, by.account(), turn)
+                self.check_graph(graph, owner, turn)
             }
             LogRequest::Cancel(cancel) => {
                 reply.job = cancel.job;

@@ -29,21 +29,28 @@ pub(super) enum RequestKey {
     /// Any change of the group of masters: only one can be in progress.
     MasterChange,
     /// The registration of a follower.
-    MemberRegistration { node: NodeId },
+    MemberRegistration {
+        node: NodeId,
+    },
     /// The registration of the leader.
     SelfRegistration,
     /// A new epoch.
     Epoch,
     /// The runs of this worker that have survived its loss.
-    Survived { worker: NodeId },
+    Survived {
+        worker: NodeId,
+    },
     /// The removal of a silent guest worker.
-    GuestGone { node: NodeId },
+    GuestGone {
+        node: NodeId,
+    },
     /// A stored segment or shard.
     Archive,
     /// The deletion of old jobs and unused files.
     Expiry,
     /// The keys of the first nodes and operators.
     Seeds,
+    Starter,
     /// The key of secrets, for masters that lack it.
     KeyShares,
     /// The release of a job whose start time has been reached.

@@ -3,9 +3,11 @@
 
 use wire::NodeId;
 use wire::record::{NodeRecord, StoredFile};
-use wire::{ChangeJob, ChunkRange, FixedPart, Instant, JobId, Kind, Record, Role, WallTime};
+use wire::{
+    ChangeAccess, ChangeJob, ChunkRange, FixedPart, Instant, JobId, Kind, Record, Role, WallTime,
+};
 
-use wire::change::{JobStep, MasterStep};
+use wire::change::{AccessChange, JobStep, MasterStep};
 
 use super::Core;
 use super::archive::ArchiveItem;
@@ -121,6 +123,17 @@ impl Core {
                 Kind::ChangeAccess,
                 import_frame(&self.config.seeds),
             );
+        }
+    }
+
+    /// Maps the first account to the user who has started the cluster, unless that has happened.
+    pub(super) fn consider_starter(&mut self) {
+        let is_due =
+            self.state.directory.lacks_first_user() && self.is_ready() && !self.is_disk_full;
+        if let Some(starter) = self.config.starter.as_ref().filter(|_| is_due) {
+            let change = AccessChange::MapStarter(starter.clone());
+            let frame = ChangeAccess::DEFAULT.frame(self.config.node, &change.to_record());
+            self.propose_own(RequestKey::Starter, Kind::ChangeAccess, frame);
         }
     }
 

@@ -3,7 +3,7 @@
 use wire::event::LogEvent;
 use wire::record::{AdmittedKey, NodeRecord, StoredFile};
 use wire::{
-    AccountId, BuildName, ClientKey, ErrorCode, Instant, JobId, Kind, NodeId, PeerId, Role,
+    Audience, BuildName, ClientKey, ErrorCode, Instant, JobId, Kind, NodeId, PeerId, Role,
     ToMaster, WallTime,
 };
 
@@ -163,10 +163,10 @@ impl Received<'_> {
     pub(super) fn sender(&self, state: &State, now: WallTime) -> MessageSender {
         let by = match state.directory.caller(self.key, state.stamp.max(now)) {
             // The shell passes no key for a worker that was invited for all accounts.
-            Caller::Operator if self.role == Some(Role::Worker) => {
-                Caller::Worker(AccountId::Operators)
+            Caller::Operator(_) if self.role == Some(Role::Worker) => {
+                Caller::Worker(Audience::Everybody)
             }
-            by @ (Caller::Operator
+            by @ (Caller::Operator(_)
             | Caller::Account(_)
             | Caller::Worker(_)
             | Caller::Invited(_)

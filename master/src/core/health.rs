@@ -97,7 +97,7 @@ impl Core {
             index: self.state.index,
             disk: self.disk_state(turn.now),
             nodes: self.state.listed_nodes().map(record).collect(),
-            upkeep: (by == Caller::Operator).then(|| self.upkeep()),
+            upkeep: by.is_operator().then(|| self.upkeep()),
         }
     }
 

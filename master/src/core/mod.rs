@@ -464,6 +464,7 @@ impl Core {
                     self.consider_retention(turn.now, turn.wall);
                     self.consider_ledger(turn.now, turn.wall);
                     self.consider_meter(turn.wall);
+                    self.consider_starter();
                     self.consider_seeds();
                     self.consider_key_shares();
                     self.consider_begins(turn.wall);

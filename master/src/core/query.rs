@@ -242,6 +242,7 @@ impl Core {
     }
 
     fn files(&self, account: AccountId, list: &ListFiles) -> Page<FileRecord> {
+        let account = self.state.file_viewer(account);
         let files = &self.state.files;
         let held = numbered(&files.by_number, list.is_newest_first, list.page)
             .filter(|id| files.is_held(**id, account));
@@ -254,7 +255,7 @@ impl Core {
         let record = self
             .state
             .files
-            .record(id, account)
+            .record(id, self.state.file_viewer(account))
             .filter(|_| self.state.may_read(id, account));
         record.ok_or_else(|| ErrorReply::new(ErrorCode::FileUnknown, format!("no file {id}")))
     }
@@ -263,18 +264,20 @@ impl Core {
         let reader = self.state.directory.caller(check.key, wall);
         let may_write = self.state.directory.scope(check.key) >= Scope::Write;
         let may_read = |file: &FileId| match reader {
-            Caller::Operator | Caller::Account(_) | Caller::Worker(_) if file.is_nil() => may_write,
-            Caller::Operator => true,
+            Caller::Operator(_) | Caller::Account(_) | Caller::Worker(_) if file.is_nil() => {
+                may_write
+            }
+            Caller::Operator(_) => true,
             Caller::Account(account) => self.state.may_read(*file, account),
-            Caller::Worker(account) => self.state.is_file_needed(account, *file),
+            Caller::Worker(audience) => self.state.is_file_needed(audience, *file),
             Caller::Invited(_) | Caller::Revoked => false,
         };
 
         let room = match reader {
-            Caller::Operator | Caller::Account(_) if check.files.contains(&FileId::NIL) => {
+            Caller::Operator(_) | Caller::Account(_) if check.files.contains(&FileId::NIL) => {
                 self.state.room_of(reader.account(), &check.files)
             }
-            Caller::Operator
+            Caller::Operator(_)
             | Caller::Account(_)
             | Caller::Worker(_)
             | Caller::Invited(_)
@@ -298,11 +301,7 @@ impl Core {
     }
 
     fn stored(&self, by: Caller, check: &CheckStored) -> FileVerdicts {
-        let account = if let Caller::Worker(account) = by {
-            account
-        } else {
-            by.account()
-        };
+        let account = by.account();
         FileVerdicts {
             are_allowed: check
                 .files
@@ -314,11 +313,10 @@ impl Core {
 
     fn accounts(&self, by: Caller, paging: Paging) -> Page<AccountRecord> {
         let directory = &self.state.directory;
-        let others = (by == Caller::Operator).then(|| directory.records());
-        let records = directory
-            .record(by.account())
-            .into_iter()
-            .chain(others.into_iter().flatten());
+        let all = by.is_operator().then(|| directory.records());
+        let own = directory.record(by.account()).filter(|_| all.is_none());
+        let records = own.into_iter().chain(all.into_iter().flatten());
+
         let held = self.held_by_accounts();
         by_position(records.map(|record| self.with_uses(record, &held)), paging)
     }
@@ -330,7 +328,7 @@ impl Core {
     }
 
     fn events(&self, by: Caller, paging: Paging) -> Page<EventRecord> {
-        let is_own = |event: &&EventRecord| by == Caller::Operator || event.account == by.account();
+        let is_own = |event: &&EventRecord| by.is_operator() || event.account == by.account();
         let mut events: Vec<&EventRecord> = self
             .state
             .admin_events
@@ -359,7 +357,7 @@ impl Core {
             }
         };
 
-        if by != Caller::Operator {
+        if !by.is_operator() {
             let job = |uuid: &str| self.state.jobs.get(&uuid.parse().ok()?);
             view.hide_runs(|uuid| job(uuid).is_some_and(|job| owns(by, job)));
         }

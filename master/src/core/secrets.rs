@@ -223,8 +223,13 @@ impl Core {
         };
 
         // The customer of a reserved container has chosen its node, and signed that.
-        let is_trusted =
-            by.account().is_operators() || by.account() == job.owner || job.settings.port.is_some();
+        let serves_owner = match by {
+            Caller::Worker(audience) => audience.includes(job.owner),
+            Caller::Operator(_) | Caller::Account(_) | Caller::Invited(_) | Caller::Revoked => {
+                by.is_operator() || by.account() == job.owner
+            }
+        };
+        let is_trusted = serves_owner || job.settings.port.is_some();
         let mut values = wire::secret::SecretValues::new();
         for (variable, name) in &job.settings.secrets {
             let is_named = self

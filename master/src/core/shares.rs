@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use wire::AccountId;
+use wire::{AccountId, Audience};
 
 use super::state::Caller;
 
@@ -31,8 +31,10 @@ pub(super) enum Owner {
 impl From<Caller> for Owner {
     fn from(caller: Caller) -> Self {
         match caller {
-            Caller::Operator | Caller::Worker(AccountId::Operators) => Self::Operators,
-            Caller::Account(account) | Caller::Worker(account) => Self::Account(account),
+            Caller::Operator(_) | Caller::Worker(Audience::Everybody) => Self::Operators,
+            Caller::Account(account) | Caller::Worker(Audience::Account(account)) => {
+                Self::Account(account)
+            }
             Caller::Invited(_) | Caller::Revoked => Self::Others,
         }
     }

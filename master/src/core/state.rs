@@ -57,7 +57,8 @@ mod usage;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ::ledger::ProtocolKey;
-use wire::event::{JobOwner, LogEvent};
+use wire::event::LogEvent;
+use wire::owner::JobOwner;
 use wire::quota::Quotas;
 use wire::record::{NodeRecord, Totals};
 use wire::{AccountId, ClientKey, FileId, Hash, JobId, NodeId, WallTime, log};
@@ -305,33 +306,39 @@ impl State {
             Ok(request) => request,
             Err(error) => return RequestOutcome::Refused(error),
         };
-        if let Err(refused) = access::check(self, by, self.directory.scope(key), &request) {
-            return refused;
-        }
+        let owner = match access::check(self, by, self.directory.scope(key), &request) {
+            Ok(owner) => owner,
+            Err(refused) => return refused,
+        };
 
         // The description comes first, because the request may remove the node or job that it
         // names.
         let event = describe(self, account, &request)
             .filter(|text| !self.admin_events.is_routine(account, text, self.stamp));
-        let outcome = self.apply_request(request, by, key, applied);
-        if let (Some(event), RequestOutcome::Changed { changed: 1.. }) = (event, &outcome) {
+        let last_job_number = self.last_job_number;
+        let outcome = self.apply_request(request, owner, key, applied);
+
+        let has_effect = matches!(outcome, RequestOutcome::Changed { changed: 1.. })
+            || self.last_job_number > last_job_number;
+        if let Some(event) = event.filter(|_| has_effect) {
             self.admin_events.push(self.stamp, account, event);
         }
         outcome
     }
 
+    /// `account` owns what the request creates.
     fn apply_request<'a>(
         &mut self,
         request: LogRequest<'a>,
-        by: Caller,
+        account: AccountId,
         key: ClientKey,
         applied: &mut AppliedEntry<'a>,
     ) -> RequestOutcome {
         match request {
-            LogRequest::Submit(submit) => self.submit(&submit, by.account(), applied),
-            LogRequest::SubmitGraph(graph) => self.submit_graph(&graph, by.account(), applied),
+            LogRequest::Submit(submit) => self.submit(&submit, account, applied),
+            LogRequest::SubmitGraph(graph) => self.submit_graph(&graph, account, applied),
             LogRequest::Cancel(cancel) => self.cancel(&cancel, applied).into(),
-            LogRequest::RecordFile(recorded) => self.record_file(&recorded, by.account()).into(),
+            LogRequest::RecordFile(recorded) => self.record_file(&recorded, account).into(),
             LogRequest::Results(results) => self.results(&results, applied).into(),
             LogRequest::Register(record) => RequestOutcome::Changed {
                 changed: self.register(*record, applied),
@@ -356,7 +363,7 @@ impl State {
                 RequestOutcome::Changed { changed: 1 }
             }
             LogRequest::DropFiles(drop, files) => self.drop_copies(&drop, files).into(),
-            LogRequest::Pin(file, step) => self.pin(file, &step, by.account()).into(),
+            LogRequest::Pin(file, step) => self.pin(file, &step, account).into(),
             LogRequest::Forget(job) => self.forget_now(job).into(),
             LogRequest::Expire(expiry) => self.expire(expiry).into(),
             LogRequest::ChangeNode(change) => self.change_node(change, applied).into(),
@@ -365,7 +372,7 @@ impl State {
             LogRequest::ChangeJob(change) => self.change_job(change, applied).into(),
             LogRequest::Adopt(adoption) => self.adopt(&adoption, applied).into(),
             LogRequest::StoreSecret(secret) => {
-                self.secrets.set(by.account(), *secret, self.stamp).into()
+                self.secrets.set(account, *secret, self.stamp).into()
             }
             LogRequest::ShareKey(shares) => self.secrets.share_key(shares).into(),
             LogRequest::ImportKeys(seeds) => {
@@ -383,7 +390,7 @@ impl State {
                 RequestOutcome::Changed { changed: 0 }
             }
             LogRequest::RunTask(command, submit) => {
-                self.run_task(command, &submit, by.account(), applied)
+                self.run_task(command, &submit, account, applied)
             }
             LogRequest::FoundLedger(genesis) => self.found_ledger(&genesis, &mut applied.journal),
             LogRequest::TickLedger { alive, running } => {
@@ -415,7 +422,7 @@ impl State {
             .chain(self.journal.files())
     }
 
-    /// The caller with this key. `key` is zero for nodes and operators.
+    /// The caller with this key. `key` is zero for the nodes of the cluster.
     pub fn caller(&self, key: ClientKey) -> Caller {
         self.directory.caller(key, self.stamp)
     }
@@ -429,9 +436,13 @@ impl State {
 
     /// The owner of a job, with the Unix user that runs it.
     pub fn owner_of(&self, job: &AcceptedJob) -> JobOwner {
-        self.directory
-            .owner(job.owner)
-            .of_job(job.settings.uses_machine)
+        match &job.pinned_owner {
+            Some(owner) => JobOwner::clone(owner),
+            None => self
+                .directory
+                .owner(job.owner)
+                .of_job(job.settings.has_host_options),
+        }
     }
 
     fn grant_epoch(&mut self, grant: EpochGrant, applied: &mut AppliedEntry<'_>) -> Changed {

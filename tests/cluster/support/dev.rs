@@ -145,6 +145,13 @@ impl Dev {
             .clone()
     }
 
+    /// Makes all further jobs of the first account run as root, or as the user that their image
+    /// names.
+    pub fn map_to_root(&self) {
+        self.zg(&["user", "set-unix-user", "operator", "root:0"])
+            .expect_success();
+    }
+
     /// Stores a file or directory and returns its id.
     pub fn put(&self, name: &str) -> String {
         self.json(&["file", "put", name])["file"]["id"]

@@ -53,6 +53,9 @@ pub struct JobSpec {
     /// Notes of its owner, which have no effect. Every account can see them, except `PRIVATE_TAG`.
     #[bilrost(18)]
     pub tags: Tags,
+    /// The job of another account that an operator runs again. The new job has the same owner.
+    #[bilrost(19)]
+    pub rerun_of: Option<JobId>,
 }
 
 /// A job of one chunk, without a command.
@@ -76,6 +79,7 @@ impl Default for JobSpec {
             cache: None,
             charge: None,
             tags: Tags::new(),
+            rerun_of: None,
         }
     }
 }
@@ -137,9 +141,9 @@ impl JobSpec {
             .position(|input| input.path == path)
     }
 
-    /// The option that keeps the job off the workers of other accounts, which show it neither their
-    /// files nor a network.
-    pub fn needs_own_workers(&self) -> Option<&'static str> {
+    /// The first host option of the job: an option that gives it more of the worker's machine than
+    /// the sandbox shows.
+    pub fn host_option(&self) -> Option<&'static str> {
         let HostAccess {
             cwd,
             stdin,
@@ -151,17 +155,12 @@ impl JobSpec {
             umask: _,
         } = &self.host;
         let options = [
+            ("--no-sandbox", *no_sandbox),
             ("--cwd", cwd.is_some()),
             ("--host-stdin", stdin.is_some()),
             ("--stdout", stdout.is_some()),
             ("--stderr", stderr.is_some()),
-            ("--no-sandbox", *no_sandbox),
             ("--host-tmp", *host_tmp),
-            (
-                "--each-file with a URL",
-                !self.project.object_columns.is_empty(),
-            ),
-            ("a transfer", self.is_transfer()),
         ];
         options
             .into_iter()
@@ -169,10 +168,20 @@ impl JobSpec {
             .map(|(option, _)| option)
     }
 
-    /// True if the job asks for more access to the worker's file system than the default sandbox
-    /// gives.
-    pub fn uses_machine(&self) -> bool {
-        self.host != HostAccess::default()
+    pub fn has_host_options(&self) -> bool {
+        self.host_option().is_some()
+    }
+
+    /// The option that keeps the job off the workers of other accounts, which show it neither their
+    /// files nor a network.
+    pub fn needs_own_workers(&self) -> Option<&'static str> {
+        if self.has_host_options() {
+            self.host_option()
+        } else if !self.project.object_columns.is_empty() {
+            Some("--each-file with a URL")
+        } else {
+            self.is_transfer().then_some("a transfer")
+        }
     }
 }
 

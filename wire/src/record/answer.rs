@@ -511,7 +511,7 @@ impl JobRecord {
 pub struct AccountRecord {
     #[bilrost(1)]
     pub account: AccountId,
-    /// `None` for the operators.
+    /// `None` for the first account.
     #[bilrost(2)]
     pub created_at: Option<WallTime>,
     /// Unix user id under which the account's programs run, on workers that run as root.
@@ -526,6 +526,18 @@ pub struct AccountRecord {
     pub keys: Vec<KeyRecord>,
     #[bilrost(6)]
     pub uses: Vec<AccountUse>,
+    /// True if it was granted the rights of an operator. See `is_operator`.
+    #[bilrost(7)]
+    pub is_granted_operator: bool,
+    /// True if the named user runs only the jobs with host options.
+    #[bilrost(8)]
+    pub is_user_for_host_options: bool,
+}
+
+impl AccountRecord {
+    pub fn is_operator(&self) -> bool {
+        self.is_granted_operator || self.account.is_operators()
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]

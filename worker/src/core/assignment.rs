@@ -9,7 +9,8 @@
 //! A chunk that the worker already holds is not queued again. If it is assigned with a higher
 //! attempt number, the masters have already recorded the end of the earlier attempt.
 
-use wire::credit::UNREADABLE_MAX;
+use wire::credit::REFUSED_MAX;
+use wire::owner::UserRefusal;
 use wire::record::{ChunkItem, Seal, holding, records_bytes};
 use wire::running::encode_running;
 use wire::{
@@ -45,8 +46,8 @@ pub(super) struct Assignment {
     /// worker.
     pub(super) confirmed_index: u64,
     kills: Vec<PendingKill>,
-    /// See `Credit::unreadable`; the newest last.
-    pub(super) unreadable: Vec<JobId>,
+    /// The jobs of `Credit::refused`, the newest last, each with its entry in `refused_users`.
+    pub(super) refused: Vec<(JobId, Option<UserRefusal>)>,
 }
 
 /// A kill that is answered once its programs have ended.
@@ -80,6 +81,8 @@ enum AssignError {
     UnknownJob(JobId),
     #[error("{0}")]
     Malformed(String),
+    #[error("this worker cannot take the Unix user of the job")]
+    User(UserRefusal),
     #[error("chunks {}+{} are out of range: job {job} has {chunk_count}", range.first, range.count)]
     OutOfRange {
         job: JobId,
@@ -94,6 +97,7 @@ impl AssignError {
             Self::QueueFull | Self::SeedJob(_) | Self::TooManyJobs => ErrorCode::Busy,
             Self::UnknownJob(_) => ErrorCode::UnknownJob,
             Self::Malformed(_) => ErrorCode::Malformed,
+            Self::User(_) => ErrorCode::NotAllowed,
             Self::OutOfRange { .. } => ErrorCode::InvalidRequest,
         }
     }
@@ -127,11 +131,15 @@ impl Worker {
             Sequence::Again => {}
             Sequence::Next => {
                 if let Err(error) = self.assign(request, body, now, actions) {
-                    // Resending would not fix a malformed job, so the command counts as executed.
-                    if matches!(error, AssignError::Malformed(_)) {
+                    // Resending would not fix these, so the command counts as executed.
+                    if let AssignError::Malformed(_) = error {
                         self.assignment.seen = sequence;
-                        self.on_unreadable(job);
+                        self.refuse_job(job, None);
+                    } else if let AssignError::User(refusal) = error {
+                        self.assignment.seen = sequence;
+                        return self.refuse_job(job, Some(refusal));
                     }
+
                     let code = error.code();
                     let detail = error.to_string();
                     return self.refuse(from, code, Some(kind), sequence, job, &detail, actions);
@@ -192,13 +200,14 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns the chunks of a job that this worker cannot decode. The next credit tells the load
+    /// Notes a job that this worker cannot run. The next credit returns its chunks to the load
     /// balancers.
-    fn on_unreadable(&mut self, job: JobId) {
-        let unreadable = &mut self.assignment.unreadable;
-        unreadable.retain(|other| *other != job);
-        unreadable.push(job);
-        unreadable.drain(..unreadable.len().saturating_sub(UNREADABLE_MAX));
+    pub(super) fn refuse_job(&mut self, job: JobId, user: Option<UserRefusal>) {
+        let refused = &mut self.assignment.refused;
+        refused.retain(|(other, _)| *other != job);
+        refused.push((job, user));
+        refused.drain(..refused.len().saturating_sub(REFUSED_MAX));
+
         self.reported.is_known_to_all = false;
     }
 
@@ -218,6 +227,10 @@ impl Worker {
         }
         if self.jobs.is_seed(id) {
             return Err(AssignError::SeedJob(id));
+        }
+        let mut refused = self.assignment.refused.iter();
+        if let Some((_, Some(refusal))) = refused.find(|(job, _)| *job == id) {
+            return Err(AssignError::User(*refusal));
         }
 
         if self.jobs.at(id).is_none() {
@@ -373,7 +386,7 @@ impl Worker {
         self.send(from, answer, &body, actions);
     }
 
-    fn remove_queued(&mut self, job: JobId, range: ChunkRange, now: Instant) {
+    pub(super) fn remove_queued(&mut self, job: JobId, range: ChunkRange, now: Instant) {
         for removed in self.queue.remove(job, range) {
             self.jobs.release(job, removed.range, now);
             self.trim_holding(job);

@@ -112,13 +112,16 @@ impl Worker {
         });
 
         let ends_at = self.settings.ends_at;
-        let unreadable = self.assignment.unreadable.clone();
+        let refused = self.assignment.refused.iter();
         Credit {
             room,
             chunks: self.chunks_accepted(),
             jobs: jobs.collect(),
             ends_at,
-            unreadable,
+            refused: refused.clone().map(|(job, _)| *job).collect(),
+            refused_users: refused
+                .filter_map(|(job, user)| Some((*job, (*user)?)))
+                .collect(),
         }
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 pub use sandbox::outcome::{RunEnd, Usage};
 use wire::AccountId;
 use wire::job::{CacheMark, JobAdditions, JobBody, JobSpec};
+use wire::owner::{USER_ID_FIRST, UserRefusal};
 use wire::query::AnyQuestion;
 use wire::record::RunLoad;
 use wire::record::{InputCounts, NodeRecord, StoredFile};
@@ -99,18 +100,50 @@ pub struct JobDetails {
     pub spec: JobSpec,
     pub additions: JobAdditions,
     pub account: AccountId,
-    /// Unix user id that programs run as if this worker runs as root; `None` = the worker's own
-    /// user.
-    pub user_id: Option<u32>,
-    /// Name of this Unix user. `None` if the id was assigned to the job's account and is not a user
-    /// of the machine.
-    pub user_name: Option<Vec<u8>>,
+    /// The user of its programs, if this worker can change its user.
+    pub user: JobUser,
     /// True if this worker belongs to another account than the job.
     pub is_foreign: bool,
 }
 
+/// The Unix user that the masters have stated for a job.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum JobUser {
+    Root,
+    /// The id that the cluster has allocated to the account, from `USER_ID_FIRST` on.
+    Allocated(u32),
+    /// A user of this machine.
+    Named {
+        name: Vec<u8>,
+        id: u32,
+    },
+}
+
+impl JobUser {
+    fn of(request: &WorkerRequest, spec: &JobSpec) -> Self {
+        let padded = request.user_name.iter().copied();
+        let name: Vec<u8> = padded.take_while(|byte| *byte != 0).collect();
+
+        match request.user_id {
+            // The original protocol states no user. Release 0.1 stated none where it meant root.
+            0 if name.is_empty() && !spec.has_host_options() => Self::Allocated(USER_ID_FIRST),
+            0 => Self::Root,
+            id if name.is_empty() => Self::Allocated(id),
+            id => Self::Named { name, id },
+        }
+    }
+
+    /// The id in the request.
+    pub fn id(&self) -> u32 {
+        match self {
+            Self::Root => 0,
+            Self::Allocated(id) | Self::Named { id, .. } => *id,
+        }
+    }
+}
+
 impl JobDetails {
-    /// A job without a program file and without inputs, which runs as the worker's user.
+    /// A job without a program file and without inputs, which runs as root.
     pub fn of_spec(id: JobId, number: u64, spec: JobSpec) -> Self {
         Self {
             id,
@@ -121,8 +154,7 @@ impl JobDetails {
             spec,
             additions: JobAdditions::default(),
             account: AccountId::Operators,
-            user_id: None,
-            user_name: None,
+            user: JobUser::Root,
             is_foreign: false,
         }
     }
@@ -157,6 +189,14 @@ impl JobDetails {
         !self.inputs.is_empty() || !self.spec.inputs.results.is_empty() || has_mounts
     }
 
+    /// True if something must be fetched before its first chunk starts.
+    pub fn has_files(&self) -> bool {
+        !self.program.is_empty()
+            || self.has_inputs()
+            || self.spec.cache.is_some()
+            || !self.spec.project.object_columns.is_empty()
+    }
+
     /// True if each chunk has inputs of its own.
     pub fn has_inputs_for_each(&self) -> bool {
         self.spec
@@ -178,25 +218,19 @@ impl JobDetails {
             spec.check(&parts, request.chunk_count)
                 .map_err(|error| error.to_string())?;
         }
-        let user_name: Vec<u8> = request
-            .user_name
-            .iter()
-            .copied()
-            .take_while(|byte| *byte != 0)
-            .collect();
+
         Ok(Self {
             id: request.job_uuid,
             number: request.job_number,
             chunk_count: request.chunk_count,
             program: parts.program.to_vec(),
             inputs: parts.inputs.to_vec(),
+            user: JobUser::of(request, &spec),
             spec,
             additions,
             account: AccountId::from_padded(&request.account)
                 .ok_or("the name of the account is invalid")?,
-            user_id: Some(request.user_id).filter(|id| *id != 0),
             is_foreign: request.is_foreign,
-            user_name: Some(user_name).filter(|name| !name.is_empty()),
         })
     }
 }
@@ -233,6 +267,11 @@ pub enum Event<'a> {
     StageFailed {
         job: JobId,
         is_temporary: bool,
+    },
+    /// This worker cannot take the Unix user of the job.
+    UserRefused {
+        job: JobId,
+        refusal: UserRefusal,
     },
     /// Statistics of input reads so far. Sent with the next heartbeat or result.
     InputsCounted {
@@ -398,7 +437,8 @@ pub enum Action {
     AddJob {
         details: Box<JobDetails>,
     },
-    /// Fetch the program and the inputs of the job. Answered by `Staged` or `StageFailed`.
+    /// Find the Unix user of the job, and fetch its program and inputs. Answered by `Staged`,
+    /// `StageFailed` or `UserRefused`.
     Stage {
         job: JobId,
     },

@@ -134,10 +134,6 @@ impl Worker {
         }
 
         let spec = &details.spec;
-        let has_files = !details.program.is_empty()
-            || details.has_inputs()
-            || spec.cache.is_some()
-            || !spec.project.object_columns.is_empty();
         let shape = JobShape::of(spec);
         let job = WorkerJob {
             need: shape.need_on(&self.kind, details.account),
@@ -150,7 +146,7 @@ impl Worker {
             signal: spec.limits.signal,
             grace: Duration::from_millis(spec.limits.grace_ms).min(self.settings.grace_max),
             chunk_count: details.chunk_count,
-            staging: if has_files {
+            staging: if details.has_files() || self.settings.checks_users {
                 StagingState::Absent
             } else {
                 StagingState::Ready

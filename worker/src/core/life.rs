@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use wire::owner::UserRefusal;
 use wire::result::ChunkResult;
 use wire::{
     Cause, ChunkRange, Duration, Executor, Instant, JobId, SandboxLevel, StatusState, WallTime,
@@ -56,6 +57,28 @@ impl Worker {
         if job.is_noop {
             self.fail_queued(id, Cause::InputMissing, now, actions);
         }
+    }
+
+    /// Returns the chunks of a job whose Unix user this worker cannot take.
+    pub(super) fn on_user_refused(
+        &mut self,
+        id: JobId,
+        refusal: UserRefusal,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        // Nobody else could run the chunk of a seed job, so it fails.
+        if self.jobs.is_seed(id) {
+            return self.on_stage_failed(id, false, now, actions);
+        }
+        let Some(job) = self.jobs.at_mut(id) else {
+            return;
+        };
+
+        job.staging = StagingState::Absent;
+        self.remove_queued(id, ALL_CHUNKS, now);
+        self.refuse_job(id, Some(refusal));
+        self.answer_kills(actions);
     }
 
     /// Starts fetching the missing files of all queued chunks, unless the disk is almost full.

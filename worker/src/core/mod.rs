@@ -43,8 +43,8 @@ use wire::{
 };
 
 pub use event::{
-    Action, DiskResource, DiskUsage, Disturbance, Event, JobDetails, KeyedRun, Parcel, Refusal,
-    RunEnd, SlotIndex, StartTrouble, Take, Usage,
+    Action, DiskResource, DiskUsage, Disturbance, Event, JobDetails, JobUser, KeyedRun, Parcel,
+    Refusal, RunEnd, SlotIndex, StartTrouble, Take, Usage,
 };
 pub use settings::{
     COLLECT_TIME_MAX, CoreConfig, DEFAULT_MEMORY, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_RANGES_MAX,
@@ -198,6 +198,7 @@ impl Worker {
             Event::StageFailed { job, is_temporary } => {
                 self.on_stage_failed(job, is_temporary, now, actions)
             }
+            Event::UserRefused { job, refusal } => self.on_user_refused(job, refusal, now, actions),
             Event::Keyed { run, keyed } => self.on_keyed(run, keyed),
             Event::StartFailed { run, trouble, at } => {
                 self.on_start_failed(run, trouble, at, now, actions)

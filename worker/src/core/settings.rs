@@ -87,6 +87,8 @@ pub struct CoreConfig {
     /// True if it runs only the jobs of the account that invited it, even with an invitation for
     /// all accounts.
     pub serves_one_account: bool,
+    /// True if it may be unable to take the Unix user of a job. Each job is then staged first.
+    pub checks_users: bool,
     /// Connections to the masters listed in the settings, in the same order.
     pub masters: Vec<(PeerId, MasterAddress)>,
     /// The highest generation of the cluster that an earlier boot has seen.
@@ -139,6 +141,7 @@ impl CoreConfig {
             containers: Some(Executor::Crun),
             sandbox: SandboxLevel::None,
             serves_one_account: false,
+            checks_users: false,
             masters: Vec::new(),
             generation: 0,
             load_balancers: Vec::new(),

@@ -31,6 +31,7 @@ use super::order_queue::OrderQueue;
 use super::runs::error::NoRuntime;
 use super::runs::images::Images;
 use super::runs::runtime::ContainerRuntime;
+use super::runs::user::UserRules;
 use super::storage::StorageList;
 use super::{REPORTS_MAX, Shell, ShellError, Startup, cannot_start_threads};
 use crate::Config;
@@ -134,7 +135,7 @@ impl InputState {
             storage: storage.clone(),
             masters,
             may_learn_storage: has_masters,
-            has_sandbox: config.sandbox,
+            user_rules: UserRules::new(config, config.sandbox),
             timeout: config.stage_timeout,
             free_bytes_min: config.free_bytes_min,
             gate: gate.clone(),

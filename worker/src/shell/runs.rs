@@ -28,13 +28,13 @@ use wire::{JobId, SandboxLevel};
 
 use super::Startup;
 use super::sweep::Sweeper;
-use crate::core::CoreConfig;
+use crate::core::{CoreConfig, JobDetails};
 use crate::mount::Mount;
 use environment::BaseEnvironment;
 use gpus::Gpus;
 use sessions::Sessions;
 use slots::{SlotNeeds, SlotPool};
-use user::UnixUser;
+use user::{UnixUser, UserError, UserRules};
 
 /// The state of the runs. Dropping it waits until all slot processes have ended.
 pub(super) struct RunState {
@@ -43,7 +43,8 @@ pub(super) struct RunState {
     pub(super) level: SandboxLevel,
     /// True if it can build the sandbox for jobs of other accounts.
     pub(crate) isolates: bool,
-    /// The Unix users of the jobs that have had a run.
+    pub(super) user_rules: UserRules,
+    /// The Unix users of the jobs that were staged.
     pub(super) users: BTreeMap<JobId, Option<UnixUser>>,
     environment: BaseEnvironment,
     /// Reserved containers are reached at this address.
@@ -87,6 +88,7 @@ impl RunState {
         Ok(Self {
             slots,
             level,
+            user_rules: UserRules::new(startup.config, level != SandboxLevel::None),
             users: BTreeMap::new(),
             environment,
             host,
@@ -95,6 +97,17 @@ impl RunState {
             memory: settings.memory,
             measure_at: Instant(0),
         })
+    }
+
+    /// The user of a job's programs. The user database may be slow, so it is read once for each job.
+    pub(super) fn user_of(&mut self, job: &JobDetails) -> Result<Option<UnixUser>, UserError> {
+        if let Some(user) = self.users.get(&job.id) {
+            return Ok(user.clone());
+        }
+
+        let user = self.user_rules.user_of(job)?;
+        self.users.insert(job.id, user.clone());
+        Ok(user)
     }
 }
 

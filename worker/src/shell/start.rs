@@ -7,6 +7,7 @@ use std::thread;
 
 use content::LocalIdentity;
 use node::{Announcer, Bind, Clock, Endpoint, EndpointConfig, PeerClass, signal};
+use rustix::process::geteuid;
 use sandbox::Groups;
 use wire::WallTime;
 use wire::record::WorkerOffer;
@@ -100,7 +101,8 @@ impl Shell {
         let now = clock.now();
         settings.left = left;
         settings.sandbox = runs.level;
-        settings.serves_one_account = serves_one_account(config, runs.level);
+        settings.serves_one_account = serves_one_account(config, runs.level)?;
+        settings.checks_users = runs.user_rules.is_root;
         settings.offer.isolates = runs.isolates;
         settings.offer.host = announced_host(&announcer, &control);
         print_ready(config, &settings);
@@ -169,14 +171,20 @@ fn announced_host(announcer: &Announcer, control: &str) -> String {
     host.to_owned()
 }
 
-fn serves_one_account(config: &Config, level: SandboxLevel) -> bool {
+fn serves_one_account(config: &Config, level: SandboxLevel) -> Result<bool, String> {
+    if config.trust_all_accounts && level == SandboxLevel::None && geteuid().is_root() {
+        let why = "this worker has no sandbox, so trust_all_accounts would run the programs of all \
+                   accounts as root. Start it as another user, or leave that setting out";
+        return Err(why.into());
+    }
+
     let serves_one_account = level != SandboxLevel::Full && !config.trust_all_accounts;
     if serves_one_account {
         tracing::info!(
             "this worker cannot change its user, so it runs only the jobs of those who invited it"
         );
     }
-    serves_one_account
+    Ok(serves_one_account)
 }
 
 fn print_ready(config: &Config, settings: &CoreConfig) {

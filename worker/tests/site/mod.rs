@@ -177,7 +177,7 @@ impl Site {
         };
         let settings = format!(
             "dir = 'data'\nname = 'w'\nnode = '{node}'\ncertificate = 'worker.key_secret'\nslots = 2\n\
-             grace_max_ms = 300\n{sandbox}\n{more}\n"
+             grace_max_ms = 300\nallow_root = true\n{sandbox}\n{more}\n"
         );
         std::fs::write(self.path("worker.toml"), settings).expect("written");
 
@@ -424,9 +424,13 @@ impl Site {
         inputs: &[FileId],
         spec: &JobSpec,
     ) {
+        let mut user_name = [0; 32];
+        user_name[..4].copy_from_slice(b"root");
+
         self.sequence += 1;
         let request = WorkerRequest {
             job_uuid: job,
+            user_name,
             program_length: program.len() as u64,
             num_input_files: inputs.len() as u64,
             first,

@@ -159,6 +159,7 @@ impl Connection {
                 name,
                 arguments,
                 page: Paging::default(),
+                rerun_of: spec.rerun_of,
             })?;
             cache.earlier = found.items.iter().map(|job| job.job).collect();
         }

@@ -185,6 +185,7 @@ impl JobRequest {
                 .map(|Tag { key, value }| (key, value))
                 .collect(),
             redundancy: redundancy.map(|count| count.0),
+            rerun_of: None,
             table,
             project,
         };
@@ -236,6 +237,8 @@ impl JobRequest {
             requirements,
             cache,
             tags,
+            // A job file makes a new job of whoever submits it.
+            rerun_of: _,
         } = draft.spec.clone();
 
         let Requirements {

@@ -172,6 +172,8 @@ pub struct QueueJson {
     pub paused_workers: Vec<String>,
     /// Workers that cannot decode the job, because they run another release
     pub unreadable_on: Vec<String>,
+    /// Workers that cannot take the job's Unix user, each with the reason
+    pub refused_by: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]

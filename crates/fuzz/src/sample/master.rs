@@ -1,7 +1,8 @@
 //! Messages of masters, and the events of their log.
 
-use wire::event::{JobOwner, LogEvent};
+use wire::event::LogEvent;
 use wire::job::JobControl;
+use wire::owner::JobOwner;
 use wire::quota::Quotas;
 use wire::record::NodeList;
 use wire::*;

@@ -1,7 +1,8 @@
 //! Sequences of messages that bring a new core into a busy state.
 
-use wire::event::{JobOwner, LogEvent};
+use wire::event::LogEvent;
 use wire::job::{JobAdditions, JobSpec, Service, StartRules};
+use wire::owner::JobOwner;
 use wire::*;
 
 use super::dispatch::{balancer_messages, with_credit, worker_statuses};

@@ -2,6 +2,7 @@
 
 use wire::change::*;
 use wire::job::{Dependency, JobSpec, StartRules};
+use wire::owner::NamedUser;
 use wire::quota::{LimitKind, LimitSetting, QuotaChange};
 use wire::record::{StoredFile, records_bytes};
 use wire::result::{Bundle, ChunkResult};

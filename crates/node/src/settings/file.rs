@@ -53,6 +53,12 @@ pub struct ProcessSettings {
     /// Workers: `true` = it serves all accounts even if it cannot change its user.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trust_all_accounts: Option<bool>,
+    /// Workers: `true` = it runs the programs of accounts that are mapped to root.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub allow_root: Option<bool>,
+    /// Masters: the Unix user who has started the cluster, as `USER:ID`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub starter: Option<String>,
     /// Workers: `false` = inputs are copied, not mounted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fuse: Option<bool>,

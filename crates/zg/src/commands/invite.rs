@@ -10,6 +10,8 @@ use client::{Connection, account};
 use launch::server::SERVER_ROLES;
 use node::invitation::InvitationFile;
 use terminal::context::{CommandResult, Context};
+use terminal::output::Output;
+use wire::query::GetOwnAccount;
 use wire::{AccountId, Duration, ErrorCode, Role};
 
 /// Invite machines to the cluster
@@ -18,9 +20,8 @@ use wire::{AccountId, Duration, ErrorCode, Role};
 /// invite nodes that serve all users. A worker invited by another user runs only that user's jobs.
 #[derive(Args)]
 pub struct InviteCommand {
-    /// What to invite. A server runs a master, a load balancer, a storage node and a gateway; an
-    /// operator is a person
-    #[arg(value_parser = ["worker", "server", "operator", "master", "loadbalancer", "storage", "gateway"])]
+    /// What to invite. A server runs a master, a load balancer, a storage node and a gateway
+    #[arg(value_parser = ["worker", "server", "master", "loadbalancer", "storage", "gateway"])]
     role: String,
     /// Number of times that the file can be used; each start of a guest worker uses it once
     #[arg(long, default_value_t = 1)]
@@ -30,7 +31,7 @@ pub struct InviteCommand {
     valid: u64,
     /// For operators: the account that owns the invited workers [default: the cluster, whose
     /// workers serve everybody]
-    #[arg(long, value_name = "ACCOUNT")]
+    #[arg(long, value_name = "ACCOUNT", value_parser = AccountId::from_display)]
     owner: Option<AccountId>,
     /// File to write; - = standard output [default: ROLE.invitation]
     #[arg(short, long)]
@@ -57,43 +58,55 @@ impl InviteCommand {
         check_new(&path)?;
 
         let mut connection = context.connect()?;
-        let own = connection.own_account()?;
-        check_accounts(&mut connection, &role, own, owner)?;
-
-        let mut invite = |role| {
-            connection.invite(
-                role,
-                owner.unwrap_or(own),
-                uses,
-                Duration::from_millis(valid),
-            )
-        };
-        let file = match &*role {
-            "server" => InvitationFile::Server(
-                SERVER_ROLES
-                    .into_iter()
-                    .map(invite)
-                    .collect::<Result<_, _>>()?,
-            ),
-            word => InvitationFile::Single(invite(Role::from_word(word).unwrap_or(Role::Client))?),
-        };
-
-        if path == Path::new("-") {
-            let text = file.to_text();
-            context
-                .output
-                .value("invitation", text.clone().into(), || text);
-            return Ok(0);
+        let own = connection.ask(&GetOwnAccount)?;
+        if let Some(owner) = owner.filter(|_| own.is_operator()) {
+            check_exists(&mut connection, owner)?;
         }
 
-        account::save(&file, &path)?;
-        context
-            .output
-            .value("invitation", path.to_string_lossy().into(), || {
-                next_steps(&role, &path)
-            });
-        Ok(0)
+        // The nodes that an operator invites belong to the cluster, and outlive her account.
+        let account = if own.is_operator() {
+            AccountId::Operators
+        } else {
+            own.account
+        };
+        let valid = Duration::from_millis(valid);
+        let file = match (owner, Role::from_word(&role)) {
+            (Some(owner), _) => {
+                InvitationFile::Single(connection.invite_private_workers(owner, uses, valid)?)
+            }
+            (None, Some(role)) => {
+                InvitationFile::Single(connection.invite(role, account, uses, valid)?)
+            }
+            (None, None) => InvitationFile::Server(
+                SERVER_ROLES
+                    .into_iter()
+                    .map(|role| connection.invite(role, account, uses, valid))
+                    .collect::<Result<_, _>>()?,
+            ),
+        };
+
+        write(&context.output, &file, &path, &next_steps(&role, &path))
     }
+}
+
+/// Writes an invitation to a file and prints `next_steps`. The path `-` prints the invitation.
+pub fn write(
+    output: &Output,
+    file: &InvitationFile,
+    path: &Path,
+    next_steps: &str,
+) -> CommandResult {
+    if path == Path::new("-") {
+        let text = file.to_text();
+        output.value("invitation", text.clone().into(), || text);
+        return Ok(0);
+    }
+
+    account::save(file, path)?;
+    output.value("invitation", path.to_string_lossy().into(), || {
+        format!("wrote {}. {next_steps}\n", quoted(path))
+    });
+    Ok(0)
 }
 
 pub fn check_new(path: &Path) -> Result<(), Failure> {
@@ -105,45 +118,22 @@ pub fn check_new(path: &Path) -> Result<(), Failure> {
         .hint("Delete it, or run this command in another directory"))
 }
 
-/// Checks that the account `own` may invite this role, and that the `owner` exists.
-fn check_accounts(
-    connection: &mut Connection,
-    role: &str,
-    own: AccountId,
-    owner: Option<AccountId>,
-) -> Result<(), Failure> {
-    if role == "operator" && own.name().is_some() {
-        let refusal = Failure::new(
-            ErrorCode::NotAllowed,
-            "only operators can invite an operator",
-        );
-        return Err(refusal.hint("For another machine of your own: zg key add"));
+/// Refuses an unknown account, which an invitation would create.
+fn check_exists(connection: &mut Connection, owner: AccountId) -> Result<(), Failure> {
+    let accounts = connection.accounts()?;
+    if accounts.iter().any(|known| known.account == owner) {
+        return Ok(());
     }
-
-    // An invitation would create the account.
-    if let Some(owner) = owner.filter(|owner| *owner != own)
-        && own.is_operators()
-        && connection
-            .accounts()?
-            .iter()
-            .all(|known| known.account != owner)
-    {
-        return Err(
-            Failure::new(ErrorCode::NotFound, format!("no account {owner}"))
-                .hint("See: zg user list"),
-        );
-    }
-    Ok(())
+    Err(Failure::new(ErrorCode::NotFound, format!("no account {owner}")).hint("See: zg user list"))
 }
 
 fn next_steps(role: &str, path: &Path) -> String {
-    let path = quoted(path);
-    match role {
-        "operator" => format!("wrote {path}. The new operator runs: zg login {path}\n"),
-        "server" => format!(
-            "wrote {path}. Copy it to the new machine, and run there: zg join {path}\n\
-                     Servers do not share your key. Keep a second one on another machine: zg invite operator\n"
-        ),
-        _ => format!("wrote {path}. Copy it to the new machine, and run there: zg join {path}\n"),
+    let mut text = format!(
+        "Copy it to the new machine, and run there: zg join {}",
+        quoted(path)
+    );
+    if role == "server" {
+        text += "\nServers do not share your key. Keep a second one on another machine: zg key add";
     }
+    text
 }

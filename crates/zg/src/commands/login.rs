@@ -80,7 +80,7 @@ pub fn log_in(
 
     let name = Some(&*invitation.account).filter(|name| !name.is_empty());
     context.output.value("account", name.into(), || {
-        logged_in(name.unwrap_or("an operator"), &dir, context)
+        logged_in(&own.to_string(), &dir, context)
     });
     Ok(0)
 }

@@ -24,6 +24,7 @@ use crate::ui::words::{one_of, paragraphs};
 #[derive(Args)]
 pub struct UsageCommand {
     /// Only the jobs of this account or project
+    #[arg(value_parser = AccountId::from_display)]
     name: Option<AccountId>,
     /// What the rows stand for
     #[arg(long, default_value = "user", value_parser = one_of(UsageGroup::ALL, UsageGroup::word))]
@@ -38,13 +39,7 @@ impl UsageCommand {
         let mut connection = context.connect()?;
         let output = &context.output;
         let days = self.since.unwrap_or(DAYS_DEFAULT);
-        let of = self.name.map(|name| {
-            if name.name() == Some(ledger::OPERATOR_ACCOUNT) {
-                AccountId::Operators
-            } else {
-                name
-            }
-        });
+        let of = self.name;
 
         let rows = connection.usage(self.by, days, of)?;
         let mut budgets = connection.list(ListBudgets::default())?;

@@ -20,15 +20,20 @@ pub fn execute(context: &Context) -> CommandResult {
     let name = record.account.name();
     let value = json!({
         "account": name,
-        "is_operator": name.is_none(),
+        "is_operator": record.is_operator(),
         "cluster": dir.to_string_lossy(),
         "masters": masters,
         "limits": uses_json(&record.uses),
     });
     context.output.value("caller", value, || {
-        let name = name.unwrap_or("an operator");
+        let name = record.account;
+        let rank = if record.is_granted_operator {
+            ", an operator"
+        } else {
+            ""
+        };
         format!(
-            "{name}\ncluster: {} ({})\n\n{}",
+            "{name}{rank}\ncluster: {} ({})\n\n{}",
             quoted(&dir),
             masters.join(", "),
             uses_text(&context.output, &record.uses)

@@ -1,17 +1,11 @@
-//! The names and the limits of accounts.
+//! The limits of accounts.
 
 use client::quantity::size_text;
 use client::shape;
 use serde_json::{Value, json};
 use terminal::output::Output;
-use wire::AccountId;
 use wire::quota::LimitKind;
 use wire::record::AccountUse;
-
-/// The display name of an account.
-pub fn owner_name(account: AccountId) -> String {
-    account.name().unwrap_or("(operators)").into()
-}
 
 /// Amounts are in CPUs, GPUs, bytes and seconds.
 pub fn uses_json(uses: &[AccountUse]) -> Value {

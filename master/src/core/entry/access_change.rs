@@ -1,6 +1,8 @@
 //! The rules that a `change_access` must meet whatever the state is.
 
-use wire::change::{AccessChange, NamedUser, NewInvitation};
+use wire::change::{AccessChange, NewInvitation};
+use wire::limit::NAME_SIZE_MAX;
+use wire::owner::NamedUser;
 use wire::quota::QuotaChange;
 use wire::{AccountId, ClientKey, Role};
 
@@ -46,12 +48,14 @@ pub(super) fn check_access_change(change: &AccessChange) -> Result<(), String> {
         AccessChange::RemoveSecret { name } => return wire::secret::check_secret_name(name),
         AccessChange::RemoveAllocator { .. }
         | AccessChange::ResumeDeletion
+        | AccessChange::SetOperator { .. }
         | AccessChange::NoteBackup => return Ok(()),
+        // The starter may be any user whom the machine has, also one of the system.
+        AccessChange::MapStarter(starter) => return check_user_name_size(&starter.name),
         AccessChange::Join { key, .. }
         | AccessChange::Revoke { key, .. }
         | AccessChange::EndPageSession { key, .. } => *key,
         AccessChange::Remove { account, .. }
-        | AccessChange::SetUnixUser { account, .. }
         | AccessChange::SetBudget {
             holder: account, ..
         }
@@ -96,14 +100,24 @@ fn check_invitation(invited: &NewInvitation) -> Result<(), String> {
     Ok(())
 }
 
-fn check_unix_user(NamedUser { id, name }: &NamedUser) -> Result<(), String> {
+fn check_user_name_size(name: &str) -> Result<(), String> {
+    if (1..=NAME_SIZE_MAX).contains(&name.len()) {
+        return Ok(());
+    }
+    Err(format!(
+        "the name of a Unix user must have 1 to {NAME_SIZE_MAX} bytes"
+    ))
+}
+
+fn check_unix_user(user: &NamedUser) -> Result<(), String> {
+    let NamedUser { id, name } = user;
     if name.parse::<AccountId>().is_err() {
         return Err(format!(
             "'{}' is not the name of a Unix user",
             wire::bytes_text(name.as_bytes())
         ));
     }
-    if *id < USER_ID_MIN {
+    if *id < USER_ID_MIN && *user != NamedUser::root() {
         return Err(format!(
             "Unix user {name} has id {id}, but ids below {USER_ID_MIN} belong to the system"
         ));

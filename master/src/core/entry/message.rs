@@ -1,5 +1,7 @@
 //! Decodes the requests that are messages from other nodes, and checks their form.
 
+use std::borrow::Cow;
+
 use wire::change::{AccessChange, JobStep, MasterStep, NewMaster, PinStep};
 use wire::graph::GraphBody;
 use wire::job::JobBody;
@@ -248,6 +250,19 @@ impl<'a> Submit<'a> {
             hasher.update(body);
         }
         hasher.finish()
+    }
+}
+
+impl LogRequest<'_> {
+    /// The jobs that the request submits, in order.
+    pub fn submits(&self) -> Cow<'_, [Submit<'_>]> {
+        if let Self::Submit(submit) | Self::RunTask(_, submit) = self {
+            Cow::Borrowed(std::slice::from_ref(submit))
+        } else if let Self::SubmitGraph(graph) = self {
+            Cow::Owned(graph.submits())
+        } else {
+            Cow::Borrowed(&[])
+        }
     }
 }
 

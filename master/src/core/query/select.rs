@@ -12,7 +12,7 @@ use wire::{ErrorCode, JobId, bytes_text};
 
 use super::super::Core;
 use super::super::event::ErrorReply;
-use super::super::state::access::may_see;
+use super::super::state::access::{may_see, owns};
 use super::super::state::{AcceptedJob, Caller, JobGraph, JobSettings};
 
 /// Shortest prefix of a uuid that selects a job.
@@ -42,7 +42,7 @@ impl Core {
     /// The job with this uuid, if the caller may see it. A worker sees the jobs that it needs.
     pub(super) fn job(&self, by: Caller, id: JobId) -> Result<&AcceptedJob, ErrorReply> {
         let is_needed =
-            |job| matches!(by, Caller::Worker(account) if self.state.is_job_needed(account, job));
+            |job| matches!(by, Caller::Worker(audience) if self.state.is_job_needed(audience, job));
         let job = self
             .state
             .jobs
@@ -136,6 +136,12 @@ impl Core {
     }
 
     pub(super) fn cached_jobs(&self, by: Caller, list: &ListCachedJobs) -> Page<JobRecord> {
+        let earlier = list.rerun_of.and_then(|job| self.state.jobs.get(&job));
+        let by = match earlier.filter(|job| owns(by, job)) {
+            Some(job) => self.state.directory.caller_of(job.owner),
+            None => by,
+        };
+
         let command = JobSettings::command_of(&list.arguments);
         let mut found = Vec::new();
         for submitted in self.submitted(by) {

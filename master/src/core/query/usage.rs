@@ -29,7 +29,7 @@ impl Core {
                 .is_some_and(|project| project.owner == account)
         };
         let may_see = |key: &UsageKey| {
-            by == Caller::Operator
+            by.is_operator()
                 || key.account == account
                 || key.node_owner == Some(account)
                 || key.project.is_some_and(owns)
@@ -53,7 +53,7 @@ impl Core {
                 .is_some_and(|project| project.has(by.account()))
         };
         let may_see = |it: &&BudgetRecord| {
-            by == Caller::Operator || it.holder == by.account() || is_member(it.holder)
+            by.is_operator() || it.holder == by.account() || is_member(it.holder)
         };
         by_position(self.state.usage.budgets().filter(may_see).copied(), paging)
     }

@@ -5,10 +5,10 @@
 //! may not see is reported as nonexistent.
 
 use ledger::{Kind, Name, SignedCommand};
-use wire::job::JobPayment;
+use wire::job::{JobPayment, JobSpec};
 use wire::query::AnyQuestion;
 use wire::record::NodeRecord;
-use wire::{AccountId, JobId, Record, Role, Scope, ToMaster};
+use wire::{AccountId, Audience, JobId, Record, Role, Scope, ToMaster};
 
 use wire::change::{AccessChange, JobStep, NodeStep, PinStep};
 use wire::usage::ProjectStep;
@@ -51,10 +51,9 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         ToMaster::Query(_, body) => {
             AnyQuestion::from_record(body).map_or(Ok(()), |question| admit_query(sender, &question))
         }
-        ToMaster::Watch(watch, _) if watch.job_uuid.is_nil() => require(
-            by == Caller::Operator,
-            "only load balancers may watch all jobs",
-        ),
+        ToMaster::Watch(watch, _) if watch.job_uuid.is_nil() => {
+            require(by.is_operator(), "only load balancers may watch all jobs")
+        }
         ToMaster::Watch(..) => require(!is_worker, "a worker may not watch jobs"),
         ToMaster::ReadOutput(..) => {
             require(!is_worker, "a worker may not read the output of others")
@@ -173,7 +172,7 @@ fn admit_to_chunk(
 /// Refuses a query of this kind. Each answer then contains only what the caller may see.
 fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), String> {
     let MessageSender { by, role, scope } = sender;
-    let is_operator = by == Caller::Operator;
+    let is_operator = by.is_operator();
     let is_worker = matches!(by, Caller::Worker(_));
     let (is_allowed, who) = match question {
         AnyQuestion::ListNodes(_)
@@ -237,13 +236,14 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
     }
 }
 
-/// Refuses a request that the caller may not make, or that exceeds a limit of its account.
+/// Refuses a request that the caller may not make, or that exceeds a limit of its account. Returns
+/// that account, which owns what the request creates.
 pub fn check(
     state: &State,
     by: Caller,
     scope: Scope,
     request: &LogRequest<'_>,
-) -> Result<(), RequestOutcome> {
+) -> Result<AccountId, RequestOutcome> {
     check_scope(scope, request)?;
     // Its key would stay in the account of a person who gets this name later.
     if matches!(request, LogRequest::Command(command) if takes_name(command, by.account()))
@@ -255,7 +255,12 @@ pub fn check(
     }
 
     check_rights(state, by, request)?;
-    state.check_limits(by, request)
+
+    let submits = request.submits();
+    let owner = state.owner_of_new(by, &submits)?;
+    check_submits(state, by, owner, &submits)?;
+    state.check_limits(by, owner, request)?;
+    Ok(owner)
 }
 
 fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
@@ -277,9 +282,9 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
     }
 
     match by {
-        Caller::Operator => Ok(()),
+        Caller::Operator(_) => Ok(()),
         Caller::Account(account) => check_account(state, account, request),
-        Caller::Worker(account) => check_worker(state, account, request),
+        Caller::Worker(audience) => check_worker(state, audience, request),
         Caller::Invited(_)
             if matches!(request, LogRequest::ChangeAccess(AccessChange::Join { .. })) =>
         {
@@ -311,15 +316,16 @@ fn check_account(
     }
 
     match request {
-        LogRequest::Submit(submit) => check_submit(state, account, submit),
+        LogRequest::Submit(submit) | LogRequest::RunTask(_, submit) => {
+            check_id(state, account, submit.job)
+        }
         LogRequest::SubmitGraph(graph) => {
             check_id(state, account, graph.graph)?;
             graph
                 .submits()
                 .iter()
-                .try_for_each(|submit| check_submit(state, account, submit))
+                .try_for_each(|submit| check_id(state, account, submit.job))
         }
-        LogRequest::RunTask(_, submit) => check_submit(state, account, submit),
         LogRequest::Cancel(cancel) => check_owner(state, account, cancel.job),
         LogRequest::Forget(job) => check_owner(state, account, *job),
         LogRequest::Share(share) => check_owner(state, account, share.job),
@@ -417,6 +423,8 @@ fn check_access_change(
         AccessChange::Join { .. }
         | AccessChange::Remove { .. }
         | AccessChange::SetUnixUser { .. }
+        | AccessChange::SetOperator { .. }
+        | AccessChange::MapStarter(_)
         | AccessChange::NoteBackup => false,
     };
 
@@ -475,23 +483,17 @@ fn check_scope(scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutc
 /// A worker may register, leave, and report results of the jobs that it serves.
 fn check_worker(
     state: &State,
-    account: AccountId,
+    audience: Audience,
     request: &LogRequest<'_>,
 ) -> Result<(), RequestOutcome> {
     let is_own = |job: &JobId| {
         state
             .jobs
             .get(job)
-            .is_none_or(|job| state.serves(account, job))
+            .is_none_or(|job| state.serves(audience, job))
     };
     // The key in the worker's record determines which account it serves.
-    let has_own_key = |record: &NodeRecord| {
-        state
-            .directory
-            .account_of(record.public_key)
-            .unwrap_or_default()
-            == account
-    };
+    let has_own_key = |record: &NodeRecord| state.directory.audience(record.public_key) == audience;
 
     let is_allowed = matches!(request, LogRequest::Register(record) if record.role == Role::Worker && has_own_key(record))
         || matches!(request, LogRequest::Results(results) if is_own(&results.job) || state.jobs[&results.job].has_dismissed(results.worker))
@@ -499,16 +501,16 @@ fn check_worker(
     if is_allowed {
         return Ok(());
     }
-    Err(RequestOutcome::not_allowed(match account {
-        AccountId::Operators => "a worker may not make this request".into(),
-        AccountId::User(_) => format!("this worker serves only account {account}"),
+    Err(RequestOutcome::not_allowed(match audience {
+        Audience::Everybody => "a worker may not make this request".into(),
+        Audience::Account(account) => format!("this worker serves only account {account}"),
     }))
 }
 
 /// The reason to refuse all requests of this caller, if any.
 fn refusal(by: Caller) -> Option<&'static str> {
     match by {
-        Caller::Operator | Caller::Account(_) | Caller::Worker(_) => None,
+        Caller::Operator(_) | Caller::Account(_) | Caller::Worker(_) => None,
         Caller::Invited(_) => Some("an invitation can only register a new key: run zg login"),
         Caller::Revoked => Some("this key was revoked: ask an operator for an invitation"),
     }
@@ -524,7 +526,7 @@ pub fn may_see(by: Caller, job: &AcceptedJob) -> bool {
 /// and run commands next to its chunks.
 pub fn owns(by: Caller, job: &AcceptedJob) -> bool {
     match by {
-        Caller::Operator => true,
+        Caller::Operator(_) => true,
         Caller::Account(account) => job.owner == account,
         Caller::Worker(_) | Caller::Invited(_) | Caller::Revoked => false,
     }
@@ -567,36 +569,59 @@ fn check_id(state: &State, account: AccountId, id: JobId) -> Result<(), RequestO
     })
 }
 
-fn check_submit(
+/// Refuses new jobs that their owner may not have, whoever submits them.
+fn check_submits(
+    state: &State,
+    by: Caller,
+    account: AccountId,
+    submits: &[Submit<'_>],
+) -> Result<(), RequestOutcome> {
+    // A repetition of an accepted request gets the first answer.
+    let mut new = submits
+        .iter()
+        .filter(|it| !state.jobs.contains_key(&it.job));
+    new.try_for_each(|submit| {
+        if submit.spec.start.is_urgent && !by.is_operator() {
+            return Err(needs_operator(account, "use --urgent"));
+        }
+        check_host_options(state, account, &submit.spec)?;
+
+        if state.directory.is_operator(account) {
+            Ok(())
+        } else {
+            check_references(state, account, submit)
+        }
+    })
+}
+
+/// Only an account with a Unix user can have files on the machines of workers.
+fn check_host_options(
+    state: &State,
+    account: AccountId,
+    spec: &JobSpec,
+) -> Result<(), RequestOutcome> {
+    if spec.host.no_sandbox && !state.directory.is_operator(account) {
+        return Err(needs_operator(account, "use --no-sandbox"));
+    }
+
+    match spec.host_option() {
+        Some(option) if state.directory.owner(account).user_name.is_none() => {
+            Err(RequestOutcome::not_allowed(format!(
+                "account {account} may not use {option}: an operator can set a Unix user for it: \
+                 zg user set-unix-user {account} USER:ID"
+            )))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Refuses a job that names a payer or a job that is closed to its owner.
+fn check_references(
     state: &State,
     account: AccountId,
     submit: &Submit<'_>,
 ) -> Result<(), RequestOutcome> {
-    check_id(state, account, submit.job)?;
-
     let spec = &submit.spec;
-    let has_unix_user = state.directory.owner(account).user_name.is_some();
-    let for_operators = [
-        ("--no-sandbox", spec.host.no_sandbox),
-        ("--urgent", spec.start.is_urgent),
-        // Only an account with a Unix user can have files on the host.
-        ("--host-tmp", spec.host.host_tmp && !has_unix_user),
-        ("--cwd", spec.host.cwd.is_some() && !has_unix_user),
-        ("--host-stdin", spec.host.stdin.is_some() && !has_unix_user),
-        ("--stdout", spec.host.stdout.is_some() && !has_unix_user),
-        ("--stderr", spec.host.stderr.is_some() && !has_unix_user),
-    ];
-    if let Some((option, _)) = for_operators.iter().find(|(_, is_used)| *is_used) {
-        let remedy = if spec.host.no_sandbox || spec.start.is_urgent {
-            "ask an operator".into()
-        } else {
-            format!("an operator can set a Unix user for {account}: zg user set-unix-user")
-        };
-        return Err(RequestOutcome::not_allowed(format!(
-            "account {account} may not use {option}: {remedy}"
-        )));
-    }
-
     if let Some(JobPayment {
         researcher: other, ..
     }) = spec.payment

@@ -3,9 +3,10 @@
 
 use ::ledger::Name;
 use wire::change::{AccessChange, NewInvitation, NewToken};
+use wire::owner::JobOwner;
 use wire::{AccountId, ClientKey, JobId};
 
-use super::{AcceptedJob, AppliedEntry, Caller, Changed, RequestOutcome, State};
+use super::{AcceptedJob, AccountDirectory, AppliedEntry, Caller, Changed, RequestOutcome, State};
 
 impl State {
     /// Changes who may use the cluster.
@@ -75,7 +76,19 @@ impl State {
                     .join(invitation, key, node, is_guest, stamp)?
             }
             AccessChange::SetUnixUser { account, user } => {
-                self.directory.set_unix_user(account, user)?
+                self.change_unix_user(account, |directory| directory.set_unix_user(account, user))?
+            }
+            AccessChange::MapStarter(starter) => {
+                let first = AccountId::Operators;
+                self.change_unix_user(first, |directory| Ok(directory.map_starter(starter)))?
+            }
+            AccessChange::SetOperator {
+                account,
+                is_operator,
+            } => {
+                let changed = self.directory.set_operator(account, is_operator)?;
+                self.end_logins(&mut applied.journal);
+                changed
             }
             AccessChange::Revoke { key, with_joined } => {
                 self.revoke_key(key, with_joined, applied)?
@@ -89,6 +102,28 @@ impl State {
 
         // Keys are distributed with the node list, so a new version makes storage nodes fetch them.
         self.keys_version += changed;
+        Ok(changed)
+    }
+
+    /// Changes the Unix user of an account for new jobs. A live job keeps its user, because another
+    /// one could not go on with its files.
+    fn change_unix_user(
+        &mut self,
+        account: AccountId,
+        change: impl FnOnce(&mut AccountDirectory) -> Changed,
+    ) -> Changed {
+        let live = self.jobs_live.iter().map(|job| &self.jobs[job]);
+        let before: Vec<(JobId, JobOwner)> = live
+            .filter(|job| job.owner == account)
+            .map(|job| (job.job, self.owner_of(job)))
+            .collect();
+        let changed = change(&mut self.directory)?;
+
+        for (job, owner) in before {
+            if self.owner_of(&self.jobs[&job]) != owner {
+                self.change(job, |job| job.pinned_owner = Some(Box::new(owner)))?;
+            }
+        }
         Ok(changed)
     }
 
@@ -133,6 +168,7 @@ impl State {
         }
 
         let removed = self.directory.remove(account)?;
+        self.end_logins(&mut applied.journal);
         self.secrets.remove_account(account);
         self.projects.remove_account(account, heir);
         self.usage.remove_budgets(account);

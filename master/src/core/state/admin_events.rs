@@ -11,7 +11,8 @@ use wire::quota::{LimitSetting, QuotaChange};
 use wire::record::EventRecord;
 use wire::{AccountId, JobId, NodeId, WallTime};
 
-use wire::change::{AccessChange, MasterStep, NamedUser, NodeStep};
+use wire::change::{AccessChange, MasterStep, NodeStep};
+use wire::owner::NamedUser;
 use wire::usage::{HOUR_US, ProjectStep};
 
 use super::super::entry::LogRequest;
@@ -130,9 +131,11 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
         LogRequest::ChangeJob(change) => foreign_job_text(state, account, "change", change.job),
         LogRequest::Adopt(adoption) => foreign_job_text(state, account, "change", adoption.job),
         LogRequest::Forget(job) => foreign_job_text(state, account, "forget", *job),
-        LogRequest::Submit(_)
-        | LogRequest::SubmitGraph(_)
-        | LogRequest::Share(_)
+        LogRequest::Submit(_) | LogRequest::SubmitGraph(_) => {
+            let earlier = request.submits().first()?.spec.rerun_of?;
+            foreign_job_text(state, account, "rerun", earlier)
+        }
+        LogRequest::Share(_)
         | LogRequest::Results(_)
         | LogRequest::Register(_)
         | LogRequest::Lost(..)
@@ -249,6 +252,17 @@ fn access_text(state: &State, change: &AccessChange) -> Option<String> {
             .map(quota_text)
             .collect::<Vec<_>>()
             .join(", "),
+        AccessChange::SetOperator {
+            account,
+            is_operator,
+        } => {
+            let rank = if *is_operator { "an" } else { "no" };
+            format!("make {account} {rank} operator")
+        }
+        AccessChange::MapStarter(NamedUser { id, name }) => format!(
+            "set the Unix user of {} to {name} ({id}), for jobs with host options",
+            AccountId::Operators
+        ),
         AccessChange::AddGateway { url } => format!("add the gateway {url}"),
         AccessChange::SetUnixUser {
             account,

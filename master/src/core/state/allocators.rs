@@ -55,21 +55,30 @@ impl Allocators {
         self.0.retain(|_, own| !own.is_empty());
     }
 
+    /// The plan of the running allocator that has requested this allocation.
+    pub(super) fn plan_of(
+        &self,
+        account: AccountId,
+        allocation: &str,
+        now: WallTime,
+    ) -> Option<&AllocatorPlan> {
+        let running = self
+            .0
+            .get(&account)?
+            .iter()
+            .filter(|it| it.expires_at > now);
+        running
+            .map(|it| &it.plan)
+            .find(|plan| plan.owns(allocation))
+    }
+
     /// The allocators whose workers run the jobs of `owner`.
     pub fn serving(
         &self,
         owner: AccountId,
         now: WallTime,
     ) -> impl Iterator<Item = &AllocatorRecord> {
-        let accounts = [
-            Some(owner),
-            Some(AccountId::Operators).filter(|_| !owner.is_operators()),
-        ];
-        let records = accounts
-            .into_iter()
-            .flatten()
-            .filter_map(|account| self.0.get(&account))
-            .flatten();
+        let records = self.0.values().flatten();
         records.filter(move |known| known.serves(owner) && known.expires_at > now)
     }
 }

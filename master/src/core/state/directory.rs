@@ -9,17 +9,16 @@ mod admission;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::Name;
-use wire::event::{JobOwner, USER_ID_FIRST};
+use wire::owner::{JobOwner, NamedUser, USER_ID_COUNT, USER_ID_FIRST};
 use wire::page_session::EndedSessions;
 use wire::record::{AccountRecord, AdmittedKey, KeyRecord};
-use wire::{AccountId, ClientKey, KeyKind, NodeId, Role, Scope, WallTime};
-
-use wire::change::NamedUser;
+use wire::{AccountId, Audience, ClientKey, KeyKind, NodeId, Role, Scope, WallTime};
 
 use super::allocators::Allocators;
 use super::outcome::{Changed, RequestOutcome};
 
-const ACCOUNTS_MAX: u32 = 29_999;
+/// The first account has an id too.
+const ACCOUNTS_MAX: u32 = USER_ID_COUNT - 1;
 const GATEWAYS_MAX: usize = 8;
 /// Number of a key's origins that its record lists.
 const ORIGINS_MAX: usize = 16;
@@ -45,12 +44,13 @@ const RESERVED: [&str; 7] = [
 /// The sender of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Caller {
-    /// An operator, or a node other than a worker. The rights of a node depend on its role.
-    Operator,
-    /// The key of a user.
+    /// The key of an account that is an operator. Nodes other than workers count as the first
+    /// account, and their rights depend on their role.
+    Operator(AccountId),
+    /// The key of any other account.
     Account(AccountId),
-    /// A worker that this account has invited. Those of the operators may serve all accounts.
-    Worker(AccountId),
+    /// A worker, and those whom its invitation lets it serve.
+    Worker(Audience),
     /// The holder of this invitation.
     Invited(ClientKey),
     /// The key belonged to an account, and was revoked.
@@ -61,9 +61,17 @@ impl Caller {
     /// The account that owns the jobs and files which this caller creates.
     pub fn account(self) -> AccountId {
         match self {
-            Self::Account(account) | Self::Worker(account) => account,
-            Self::Operator | Self::Invited(_) | Self::Revoked => AccountId::Operators,
+            Self::Operator(account)
+            | Self::Account(account)
+            | Self::Worker(Audience::Account(account)) => account,
+            Self::Worker(Audience::Everybody) | Self::Invited(_) | Self::Revoked => {
+                AccountId::Operators
+            }
         }
+    }
+
+    pub fn is_operator(self) -> bool {
+        matches!(self, Self::Operator(_))
     }
 }
 
@@ -95,7 +103,7 @@ enum KeyUse {
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 struct ListedKey {
-    /// The account that the key acts for. Nodes of the operators serve all accounts.
+    /// The account that the key acts for. The nodes of the cluster have the first account.
     #[bilrost(1)]
     account: AccountId,
     /// The role of the key's holder, or of the nodes or people that an invitation admits.
@@ -118,6 +126,12 @@ struct ListedKey {
     /// The name of the allocation that an invitation is for.
     #[bilrost(8)]
     allocation: Option<String>,
+    /// Whom a worker may serve, if that differs from what `audience` derives from its account.
+    #[bilrost(9)]
+    serves: Option<Audience>,
+    /// The operator who has invited a worker of the cluster.
+    #[bilrost(10)]
+    inviter: AccountId,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
@@ -130,6 +144,18 @@ struct DirectoryAccount {
     /// The Unix user that an operator has set.
     #[bilrost(3)]
     unix_user: Option<NamedUser>,
+    #[bilrost(4)]
+    is_operator: bool,
+}
+
+/// The Unix user of the first account.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+struct FirstUser {
+    #[bilrost(1)]
+    user: Option<NamedUser>,
+    /// True if it is the user who has started the cluster, and no operator has changed it since.
+    #[bilrost(2)]
+    is_starter: bool,
 }
 
 /// The account of the gateways. Outside the ledger, its only extra rights are to look up the owner
@@ -156,6 +182,9 @@ pub struct AccountDirectory {
     /// Not counted in `version`.
     #[bilrost(6)]
     pub allocators: Allocators,
+    /// `None` = it has never been set.
+    #[bilrost(7)]
+    first_user: Option<FirstUser>,
 }
 
 fn refuse<T>(detail: impl Into<String>) -> Changed<T> {
@@ -163,11 +192,11 @@ fn refuse<T>(detail: impl Into<String>) -> Changed<T> {
 }
 
 impl AccountDirectory {
-    /// Identifies the holder of a key. `key` is zero for nodes and operators. `now` decides whether
+    /// Identifies the holder of a key. `key` is zero for the nodes of the cluster. `now` decides whether
     /// a token has expired.
     pub fn caller(&self, key: ClientKey, now: WallTime) -> Caller {
         match self.keys.get(&key) {
-            None if key == ClientKey::default() => Caller::Operator,
+            None if key == ClientKey::default() => Caller::Operator(AccountId::Operators),
             None => Caller::Revoked,
             Some(ListedKey {
                 usage: KeyUse::Token { ends_at, .. },
@@ -181,16 +210,37 @@ impl AccountDirectory {
                 usage: KeyUse::Revoked,
                 ..
             }) => Caller::Revoked,
-            Some(ListedKey {
-                account,
-                role: Role::Worker,
-                ..
-            }) => Caller::Worker(*account),
-            Some(ListedKey {
-                account: AccountId::Operators,
-                ..
-            }) => Caller::Operator,
-            Some(ListedKey { account, .. }) => Caller::Account(*account),
+            Some(key) if key.role == Role::Worker => Caller::Worker(key.audience()),
+            Some(key) => self.caller_of(key.account),
+        }
+    }
+
+    /// A person who is logged in as this account.
+    pub fn caller_of(&self, account: AccountId) -> Caller {
+        if self.is_operator(account) {
+            Caller::Operator(account)
+        } else {
+            Caller::Account(account)
+        }
+    }
+
+    pub fn is_operator(&self, account: AccountId) -> bool {
+        account.is_operators() || self.accounts.get(&account).is_some_and(|it| it.is_operator)
+    }
+
+    /// Those whom the worker with this key may serve.
+    pub fn audience(&self, key: ClientKey) -> Audience {
+        self.keys
+            .get(&key)
+            .map_or(Audience::Everybody, ListedKey::audience)
+    }
+
+    /// The account that has invited the worker with this key.
+    pub fn inviter(&self, key: ClientKey) -> AccountId {
+        match self.keys.get(&key) {
+            Some(key) if key.account.is_operators() => key.inviter,
+            Some(key) => key.account,
+            None => AccountId::Operators,
         }
     }
 
@@ -232,6 +282,9 @@ impl AccountDirectory {
             let (node, role, account) = match listed.usage {
                 // Masters record which operator's key has made a token or an invitation.
                 KeyUse::Holder { node } if to == Role::Master && of_person => {
+                    (node, listed.role as u8, marked)
+                }
+                KeyUse::Holder { node } if listed.serves.is_some() => {
                     (node, listed.role as u8, marked)
                 }
                 KeyUse::Holder { node } => (node, listed.role as u8, packed),
@@ -277,6 +330,11 @@ impl AccountDirectory {
 
     pub fn has(&self, account: AccountId) -> bool {
         self.accounts.contains_key(&account)
+    }
+
+    /// Like `has`, but also true for the first account.
+    pub fn exists(&self, account: AccountId) -> bool {
+        account.is_operators() || self.has(account)
     }
 
     fn changed(&mut self, count: u64) -> u64 {
@@ -328,6 +386,9 @@ impl AccountDirectory {
 
     /// Removes an account and revokes its keys, and those of its workers.
     pub(super) fn remove(&mut self, account: AccountId) -> Changed {
+        if self.is_operator(account) {
+            self.set_operator(account, false)?;
+        }
         if self.accounts.remove(&account).is_none() {
             return if self.removed.contains(&account) {
                 Ok(0)
@@ -409,10 +470,47 @@ impl AccountDirectory {
         Ok(self.changed(count as u64))
     }
 
+    /// Grants or withdraws the rights of an operator. The tokens and invitations that the account
+    /// has made for others end with these rights.
+    pub(super) fn set_operator(&mut self, account: AccountId, is_operator: bool) -> Changed {
+        if account.is_operators() && !is_operator {
+            return refuse(format!(
+                "the account {account} is always an operator: remove its keys instead"
+            ));
+        }
+        if self.is_operator(account) == is_operator && self.exists(account) {
+            return Ok(0);
+        }
+
+        let own: BTreeSet<ClientKey> = self
+            .keys
+            .iter()
+            .filter(|(_, key)| key.account == account)
+            .map(|(id, _)| *id)
+            .collect();
+        if !is_operator && self.operator_keys().all(|id| own.contains(id)) && self.has(account) {
+            return refuse(format!(
+                "{account} is the last operator with a login: make another account one first"
+            ));
+        }
+
+        match self.accounts.get_mut(&account) {
+            Some(known) if account != gateway_account() => known.is_operator = is_operator,
+            Some(_) | None => return refuse(format!("no account {account}: see zg user list")),
+        }
+        if !is_operator {
+            self.withdraw(|_, key| {
+                let is_own_work = key.made_by.is_some_and(|maker| own.contains(&maker));
+                is_own_work && key.account != account && !key.has_holder()
+            });
+        }
+        Ok(self.changed(1))
+    }
+
     /// The keys with which operators have logged in.
     pub fn operator_keys(&self) -> impl Iterator<Item = &ClientKey> {
         let is_operator = |key: &ListedKey| {
-            key.account.is_operators()
+            self.is_operator(key.account)
                 && key.role == Role::Client
                 && matches!(key.usage, KeyUse::Holder { .. })
         };
@@ -455,12 +553,37 @@ impl AccountDirectory {
         account: AccountId,
         unix_user: Option<NamedUser>,
     ) -> Changed {
+        if account.is_operators() {
+            let first_user = Some(FirstUser {
+                user: unix_user,
+                is_starter: false,
+            });
+            let has_changed = self.first_user != first_user;
+            self.first_user = first_user;
+            return Ok(u64::from(has_changed));
+        }
+
         let Some(known) = self.accounts.get_mut(&account) else {
-            return refuse("no such account");
+            return refuse(format!("no account {account}: see zg user list"));
         };
         let has_changed = known.unix_user != unix_user;
         known.unix_user = unix_user;
         Ok(u64::from(has_changed))
+    }
+
+    /// True if the Unix user of the first account has never been set.
+    pub fn lacks_first_user(&self) -> bool {
+        self.first_user.is_none()
+    }
+
+    /// See `AccessChange::MapStarter`.
+    pub(super) fn map_starter(&mut self, starter: NamedUser) -> u64 {
+        let is_new = self.lacks_first_user();
+        self.first_user.get_or_insert(FirstUser {
+            user: Some(starter),
+            is_starter: true,
+        });
+        u64::from(is_new)
     }
 
     /// Puts the address of a gateway first. The oldest one is forgotten if there are too many.
@@ -480,17 +603,24 @@ impl AccountDirectory {
     /// An account as the owner of jobs, with its Unix user.
     pub fn owner(&self, account: AccountId) -> JobOwner {
         let known = self.accounts.get(&account);
-        let own_id = USER_ID_FIRST + known.map_or(0, |known| known.number);
-        let user = known.and_then(|known| known.unix_user.as_ref());
-        let user_id = user.map_or(own_id, |user| user.id);
-        JobOwner {
-            account,
-            user_id: Some(user_id),
-            user_name: user.map(|user| user.name.clone()),
+        let id = USER_ID_FIRST + known.map_or(0, |known| known.number);
+        let allocated = JobOwner::allocated(account, id);
+
+        let first = self.first_user.as_ref().filter(|_| account.is_operators());
+        let user = match first {
+            Some(first) => first.user.clone(),
+            None => known.and_then(|known| known.unix_user.clone()),
+        };
+        match user {
+            Some(user) => JobOwner {
+                is_for_host_options: first.is_some_and(|first| first.is_starter),
+                ..allocated.mapped_to(user)
+            },
+            None => allocated,
         }
     }
 
-    /// The record of an account, or of the operators.
+    /// The record of an account.
     pub fn record(&self, account: AccountId) -> Option<AccountRecord> {
         let created_at = match self.accounts.get(&account) {
             Some(known) => Some(known.created_at),
@@ -502,14 +632,14 @@ impl AccountDirectory {
         let keys = keys
             .filter_map(|(key, known)| known.record(*key, self.origins(known)))
             .collect();
-        let JobOwner {
-            user_id, user_name, ..
-        } = self.owner(account);
+        let owner = self.owner(account);
         Some(AccountRecord {
             account,
             created_at,
-            user_id: user_id?,
-            user_name,
+            user_id: owner.user_id?,
+            user_name: owner.user_name,
+            is_user_for_host_options: owner.is_for_host_options,
+            is_granted_operator: self.is_operator(account) && !account.is_operators(),
             keys,
             uses: Vec::new(),
         })
@@ -550,9 +680,10 @@ impl AccountDirectory {
         }
     }
 
+    /// The records of all accounts. That of the first account comes first.
     pub fn records(&self) -> impl Iterator<Item = AccountRecord> + '_ {
-        self.accounts
-            .keys()
+        std::iter::once(&AccountId::Operators)
+            .chain(self.accounts.keys())
             .filter_map(|account| self.record(*account))
     }
 
@@ -582,7 +713,22 @@ impl ListedKey {
             added_at,
             is_guest: false,
             allocation: None,
+            serves: None,
+            inviter: AccountId::Operators,
         }
+    }
+
+    /// Those whom a worker with this key may serve.
+    fn audience(&self) -> Audience {
+        self.serves.unwrap_or(match self.account {
+            AccountId::Operators => Audience::Everybody,
+            AccountId::User(_) => Audience::Account(self.account),
+        })
+    }
+
+    fn set_audience(&mut self, audience: Audience) {
+        self.serves = None;
+        self.serves = Some(audience).filter(|audience| *audience != self.audience());
     }
 
     /// True if the key is, or was, that of a person or a node.

@@ -29,11 +29,21 @@ impl State {
         }
     }
 
+    /// The account whose view of the file table applies. The first account sees all files, and so
+    /// does every other operator.
+    pub fn file_viewer(&self, account: AccountId) -> AccountId {
+        if self.directory.is_operator(account) {
+            AccountId::Operators
+        } else {
+            account
+        }
+    }
+
     /// True if the account may read a file: it holds the file, or a shared job or a protocol gives
     /// access.
     pub fn may_read(&self, file: FileId, account: AccountId) -> bool {
         let jobs = self.shared_files.get(&file);
-        self.files.is_usable(file, account)
+        self.files.is_usable(file, self.file_viewer(account))
             || jobs.is_some_and(|jobs| {
                 jobs.iter()
                     .any(|job| self.jobs[job].is_shared_with(account))
@@ -92,7 +102,10 @@ impl State {
                 );
                 self.files.pin(file, account, name.as_deref(), until)?;
             }
-            PinStep::Unpin => self.files.unpin(file, account, self.stamp)?,
+            PinStep::Unpin => {
+                let is_operator = self.directory.is_operator(account);
+                self.files.unpin(file, account, is_operator, self.stamp)?;
+            }
             PinStep::Delete => {
                 if !self.files.drop_hold(file, account, self.stamp) {
                     return self.files.remove(file, self.stamp);

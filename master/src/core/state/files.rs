@@ -526,11 +526,17 @@ impl FileTable {
 
     /// Removes an account's pin and starts a new idle period. Operators who do not hold the file
     /// remove all pins.
-    pub fn unpin(&mut self, id: FileId, account: AccountId, stamp: WallTime) -> Changed<()> {
+    pub fn unpin(
+        &mut self,
+        id: FileId,
+        account: AccountId,
+        is_operator: bool,
+        stamp: WallTime,
+    ) -> Changed<()> {
         self.get(id)
             .ok_or(RequestOutcome::UnknownFile { file: id })?;
         self.change(id, |file| {
-            let is_for_all = account.is_operators() && file.hold_of(account).is_none();
+            let is_for_all = is_operator && file.hold_of(account).is_none();
             for hold in file
                 .holders
                 .iter_mut()

@@ -8,20 +8,36 @@ use wire::{AccountId, ClientKey, Scope};
 
 use super::{Caller, RequestOutcome, State, gateway_account};
 
+/// The ledger's account for which every operator may sign.
+fn operator_name() -> Name {
+    ledger::OPERATOR_ACCOUNT
+        .parse()
+        .expect("it is a valid name")
+}
+
 impl State {
     /// The account and key that the sender of this command authorizes with it, if any.
     pub fn authorized_key(&self, command: &[u8], sender: ClientKey) -> Option<(Name, PublicKey)> {
         let ledger = self.ledger.as_ref()?;
         let (name, key) = ledger.offered_key(command)?;
         let (own, is_first_key) = match self.caller(sender) {
-            Caller::Operator => (ledger::OPERATOR_ACCOUNT.parse().ok()?, false),
-            Caller::Account(account) if account != gateway_account() => (
-                Name::of(account),
-                ledger
-                    .account(name)
-                    .is_none_or(|account| !account.has_had_key),
-            ),
-            Caller::Account(_) | Caller::Worker(_) | Caller::Invited(_) | Caller::Revoked => {
+            Caller::Operator(_) if name == operator_name() => (name, false),
+            Caller::Operator(AccountId::Operators) => return None,
+            Caller::Operator(account) | Caller::Account(account)
+                if account != gateway_account() =>
+            {
+                (
+                    Name::of(account),
+                    ledger
+                        .account(name)
+                        .is_none_or(|account| !account.has_had_key),
+                )
+            }
+            Caller::Operator(_)
+            | Caller::Account(_)
+            | Caller::Worker(_)
+            | Caller::Invited(_)
+            | Caller::Revoked => {
                 return None;
             }
         };
@@ -31,16 +47,19 @@ impl State {
             .then_some((name, key))
     }
 
-    /// Revokes the signing keys of logins that were revoked or have expired.
+    /// Revokes the signing keys of logins that were revoked, have expired, or are no longer those
+    /// of operators.
     pub(super) fn end_logins(&mut self, journal: &mut Vec<u8>) {
         let Some(ledger) = &mut self.ledger else {
             return;
         };
-        let has_ended = |(_, login): &(Name, Login)| {
-            !matches!(
-                self.directory.caller(ClientKey(*login), self.stamp),
-                Caller::Operator | Caller::Account(_)
-            )
+        let has_ended = |(name, login): &(Name, Login)| match self
+            .directory
+            .caller(ClientKey(*login), self.stamp)
+        {
+            Caller::Operator(_) => false,
+            Caller::Account(_) => *name == operator_name(),
+            Caller::Worker(_) | Caller::Invited(_) | Caller::Revoked => true,
         };
         let ended: Vec<(Name, Login)> = ledger.logins().filter(has_ended).collect();
         journal.extend(ledger.end_logins(&ended, self.stamp.0).record);

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::{Name, ProtocolKey};
 use wire::job::{JobControl, JobShape};
+use wire::owner::JobOwner;
 use wire::range_map::RangeMap;
 use wire::record::{ChunkCounts, NodeRecord};
 use wire::result::ChunkResult;
@@ -151,6 +152,10 @@ pub struct AcceptedJob {
     /// The latest failed run of a reserved container.
     #[bilrost(38)]
     pub(super) last_failure: Option<FailedRun>,
+    /// The Unix user with which it was accepted, if that of its account has changed while it was
+    /// live.
+    #[bilrost(39)]
+    pub(super) pinned_owner: Option<Box<JobOwner>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
@@ -239,6 +244,7 @@ impl AcceptedJob {
             requested_copies: 0,
             kept_copies: Vec::new(),
             last_failure: None,
+            pinned_owner: None,
         }
     }
 

@@ -39,8 +39,8 @@ pub struct JobSettings {
     pub cache: Option<Box<JobCache>>,
     /// The variables that get secrets, each with the name of its secret.
     pub secrets: Vec<(String, String)>,
-    /// True if the job uses files or directories of the worker's host.
-    pub uses_machine: bool,
+    /// See `JobSpec::host_option`.
+    pub has_host_options: bool,
     /// See `JobSpec::needs_own_workers`.
     pub needs_own_workers: Option<&'static str>,
     pub after: Vec<Dependency>,
@@ -100,7 +100,7 @@ impl JobSettings {
                     .map(|name| (name.clone(), name.clone()))
                     .collect(),
             },
-            uses_machine: spec.uses_machine(),
+            has_host_options: spec.has_host_options(),
             needs_own_workers: spec.needs_own_workers(),
             after: spec.start.after.clone(),
             redundancy: spec.redundancy,

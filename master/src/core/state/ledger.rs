@@ -143,7 +143,7 @@ impl State {
         let job = self
             .jobs
             .get(&id)
-            .filter(|job| account.is_operators() || job.owner == account);
+            .filter(|job| self.directory.is_operator(account) || job.owner == account);
         let job = job.ok_or(RequestOutcome::UnknownJob { job: id })?;
         let number = job.number;
         let why = match job {

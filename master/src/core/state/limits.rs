@@ -85,9 +85,13 @@ impl State {
     }
 
     /// Refuses a request that would exceed a limit. A repetition of an accepted request is never
-    /// refused.
-    pub(super) fn check_limits(&self, by: Caller, request: &LogRequest<'_>) -> Changed<()> {
-        let account = by.account();
+    /// refused. The request counts against `account`.
+    pub(super) fn check_limits(
+        &self,
+        by: Caller,
+        account: AccountId,
+        request: &LogRequest<'_>,
+    ) -> Changed<()> {
         if let LogRequest::Submit(submit) | LogRequest::RunTask(_, submit) = request
             && !self.jobs.contains_key(&submit.job)
         {
@@ -110,7 +114,7 @@ impl State {
             self.check_room(account, LimitKind::State, 0)?;
         } else if let LogRequest::ChangeJob(JobChange { step: JobStep::SetTimeLimit(limit_ms), .. }) = request
             // An operator may give one job more time.
-            && by != Caller::Operator
+            && !by.is_operator()
         {
             self.check_time(account, limit_ms.unwrap_or(u64::MAX))?;
         }
@@ -188,8 +192,7 @@ impl State {
                 setting: Some(_),
                 ..
             } = change
-                && !account.is_operators()
-                && !self.directory.has(account)
+                && !self.directory.exists(account)
             {
                 return Err(RequestOutcome::refused(format!(
                     "no account {account}: see zg user list"

@@ -2,7 +2,7 @@
 
 use wire::event::LogEvent;
 use wire::record::NodeRecord;
-use wire::{NodeState, Role};
+use wire::{Audience, NodeState, Role};
 
 use wire::NodeId;
 use wire::change::NodeStep;
@@ -53,20 +53,18 @@ impl State {
     }
 
     /// The record that a node sent, plus the fields that the masters control: a drained node stays
-    /// drained after a restart, and a worker that an account has invited serves that account.
+    /// drained after a restart, and a worker serves at most those whom its invitation names.
     pub(crate) fn as_known(&self, record: NodeRecord) -> NodeRecord {
         let state = self
             .nodes
             .get(&record.node)
             .map_or(record.state, |known| known.state);
-        let inviter = self
-            .directory
-            .account_of(record.public_key)
-            .filter(|account| !account.is_operators());
-        let account = if record.role == Role::Worker {
-            inviter.or(record.account)
-        } else {
-            None
+        let key = record.public_key;
+        let account = match self.directory.audience(key) {
+            _ if record.role != Role::Worker => None,
+            Audience::Account(account) => Some(account),
+            // The worker itself has asked to serve one account.
+            Audience::Everybody => record.account.map(|_| self.directory.inviter(key)),
         };
         let is_restarting = self
             .nodes

@@ -69,8 +69,7 @@ impl State {
         applied: &mut AppliedEntry<'_>,
     ) -> Changed {
         if let ProjectStep::Create(account) | ProjectStep::AddMember(account) = step
-            && !account.is_operators()
-            && !self.directory.has(account)
+            && !self.directory.exists(account)
         {
             return Err(RequestOutcome::refused(format!(
                 "no account {account}: see zg user list"
@@ -129,7 +128,7 @@ impl State {
             .chain(self.projects.removed.values().copied())
             .filter(|other| *other == owner)
             .count();
-        if !owner.is_operators() && owned >= OWNED_MAX {
+        if !self.directory.is_operator(owner) && owned >= OWNED_MAX {
             return Err(RequestOutcome::not_allowed(format!(
                 "{owner} has had {OWNED_MAX} projects, which is the limit"
             )));
@@ -207,7 +206,7 @@ impl State {
             return Ok(());
         };
         let project = self.projects.get(name).ok_or_else(|| unknown(name))?;
-        if !project.has(owner) && !owner.is_operators() {
+        if !project.has(owner) && !self.directory.is_operator(owner) {
             let remedy = format!(
                 "{} can run: zg project add-member {name} {owner}",
                 project.owner

@@ -1,54 +1,52 @@
 //! What a worker may learn: the jobs that it serves while they are live, and the files that these
 //! jobs need.
 //!
-//! `account` is the account whose invitation the worker used. Workers of the operators may serve
-//! all accounts.
+//! `audience` is whom the worker's invitation lets it serve.
 
-use wire::{AccountId, FileId, JobId, NodeId};
+use wire::{Audience, FileId, JobId, NodeId};
 
 use super::{AcceptedJob, State};
 
 impl State {
-    /// True if the account's workers may run the job: it is the account's own, or was placed on one
-    /// of them.
-    pub fn serves(&self, account: AccountId, job: &AcceptedJob) -> bool {
+    /// True if such workers may run the job: they serve its owner, or it was placed on one of them.
+    pub fn serves(&self, audience: Audience, job: &AcceptedJob) -> bool {
         let is_own = |node: &NodeId| {
             self.nodes
                 .get(node)
-                .is_some_and(|known| known.account == Some(account))
+                .is_some_and(|known| known.account.map(Audience::Account) == Some(audience))
         };
         let is_placed = || {
             job.placement
                 .as_ref()
                 .is_some_and(|placement| placement.nodes.iter().any(is_own))
         };
-        account.is_operators() || job.owner == account || is_placed()
+        audience.includes(job.owner) || is_placed()
     }
 
-    fn served_jobs(&self, account: AccountId) -> impl Iterator<Item = &AcceptedJob> {
+    fn served_jobs(&self, audience: Audience) -> impl Iterator<Item = &AcceptedJob> {
         self.jobs_live
             .iter()
             .map(|job| &self.jobs[job])
-            .filter(move |job| self.serves(account, job))
+            .filter(move |job| self.serves(audience, job))
     }
 
-    /// True if the account's workers serve this live job, or one that uses its results. The end of
+    /// True if such workers serve this live job, or one that uses its results. The end of
     /// a reserved container matters to them too, because they then delete its volumes.
-    pub fn is_job_needed(&self, account: AccountId, job: &AcceptedJob) -> bool {
-        (job.is_live() || job.settings.port.is_some()) && self.serves(account, job)
+    pub fn is_job_needed(&self, audience: Audience, job: &AcceptedJob) -> bool {
+        (job.is_live() || job.settings.port.is_some()) && self.serves(audience, job)
             || self
-                .served_jobs(account)
+                .served_jobs(audience)
                 .any(|served| served.settings.uses.contains(&job.job))
     }
 
-    /// True if a live job that the account's workers serve needs this file: as an input, as a part
+    /// True if a live job that such workers serve needs this file: as an input, as a part
     /// of one, as a result that it uses, or as the remains of an earlier attempt.
-    pub fn is_file_needed(&self, account: AccountId, file: FileId) -> bool {
+    pub fn is_file_needed(&self, audience: Audience, file: FileId) -> bool {
         let has_made = |job: &AcceptedJob| {
             job.remains.files.contains(&file)
                 || job.files.contains(&file) && job.definition_file != Some(file)
         };
-        self.served_jobs(account).any(|job| {
+        self.served_jobs(audience).any(|job| {
             job.input_files()
                 .iter()
                 .any(|input| *input == file || self.files.has_part(*input, file))

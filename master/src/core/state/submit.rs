@@ -8,11 +8,53 @@ use wire::job::{Dependency, JobAdditions};
 use wire::{AccountId, DependencyKind, JobId, bytes_text};
 
 use super::super::entry::Submit;
+use super::access::{may_see, owns};
 use super::job::EndedChunks;
 use super::timed_job::TimedJob;
-use super::{AcceptedJob, AppliedEntry, Changed, RequestOutcome, State};
+use super::{AcceptedJob, AppliedEntry, Caller, Changed, RequestOutcome, State};
 
 impl State {
+    /// The account that gets the jobs of one request: that of the caller, unless they are reruns.
+    pub fn owner_of_new(&self, by: Caller, submits: &[Submit<'_>]) -> Changed<AccountId> {
+        let mut owners = BTreeSet::new();
+        for submit in submits {
+            owners.insert(self.owner_of_submit(by, submit)?);
+        }
+
+        if owners.len() > 1 {
+            return Err(RequestOutcome::refused(
+                "the jobs of a graph must have one owner: rerun them one by one",
+            ));
+        }
+        Ok(owners.pop_first().unwrap_or(by.account()))
+    }
+
+    fn owner_of_submit(&self, by: Caller, submit: &Submit<'_>) -> Changed<AccountId> {
+        let Some(earlier) = submit.spec.rerun_of else {
+            return Ok(by.account());
+        };
+
+        // The earlier job may have been deleted before the request is repeated.
+        let known = self.jobs.get(&earlier).or(self.jobs.get(&submit.job));
+        let Some(job) = known.filter(|job| may_see(by, job)) else {
+            return Err(RequestOutcome::UnknownJob { job: earlier });
+        };
+
+        let owner = job.owner;
+        let number = job.number;
+        if !owns(by, job) {
+            return Err(RequestOutcome::not_allowed(format!(
+                "only {owner} and operators may rerun job {number}"
+            )));
+        }
+        if !self.directory.exists(owner) {
+            return Err(RequestOutcome::not_allowed(format!(
+                "job {number} cannot run again, because its account {owner} was removed"
+            )));
+        }
+        Ok(owner)
+    }
+
     pub(super) fn submit<'a>(
         &mut self,
         submit: &Submit<'a>,

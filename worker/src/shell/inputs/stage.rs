@@ -16,7 +16,6 @@ use node::channel::Outbox;
 use node::disk::free_bytes;
 use node::remove::remove_tree;
 use wire::array_results::ArrayResults;
-use wire::event::USER_ID_FIRST;
 use wire::job::CacheMark;
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::tree::{EntryTime, SIZE_MAX, Tree, TreeFile};
@@ -40,7 +39,7 @@ use crate::shell::disk::mebibytes;
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::images::Images;
 use crate::shell::runs::program::program_name;
-use crate::shell::runs::user::owner_of_inputs;
+use crate::shell::runs::user::UserRules;
 use crate::shell::storage::StorageList;
 use crate::supply::{CachePin, InputError, Supplier};
 
@@ -117,8 +116,7 @@ pub(crate) struct StagingContext {
     pub(crate) masters: Option<MasterQueries>,
     /// False if no master will ever report storage nodes.
     pub(crate) may_learn_storage: bool,
-    /// False if the worker's settings disable the sandbox.
-    pub(crate) has_sandbox: bool,
+    pub(crate) user_rules: UserRules,
     pub(crate) timeout: Duration,
     /// With less free space, the disk counts as full.
     pub(crate) free_bytes_min: u64,
@@ -326,8 +324,8 @@ impl Stager {
     /// Refuses a stored tree or listing that names files which the job's owner may not read. Anyone
     /// can write one, and the cache holds the files of all accounts.
     pub(super) fn check_tree(&self, job: &JobDetails, input: &InputFile) -> Result<(), InputError> {
-        // Operators may read every file.
-        let is_of_account = job.user_id.is_some_and(|id| id != USER_ID_FIRST);
+        // The first account may read every file.
+        let is_of_account = !job.account.is_operators();
         let Some(masters) = self.context.masters.as_ref().filter(|_| is_of_account) else {
             return Ok(());
         };
@@ -359,15 +357,7 @@ impl Stager {
 
     /// The user that owns the inputs.
     pub(crate) fn owner(&self, job: &JobDetails) -> u32 {
-        let is_separated = self.context.has_sandbox && !job.spec.host.no_sandbox;
-        owner_of_inputs(
-            job,
-            if is_separated {
-                SandboxLevel::Full
-            } else {
-                SandboxLevel::None
-            },
-        )
+        self.context.user_rules.owner_of_inputs(job)
     }
 
     /// Publishes the inputs in the mount. Waits until small ones are fetched; larger ones are

@@ -98,7 +98,7 @@ impl Stager {
     ) -> Result<(), InputError> {
         let name = format!(
             "{}-{}-{}",
-            job.user_id.unwrap_or(0),
+            job.user.id(),
             self.owner(job),
             input.address.file
         );

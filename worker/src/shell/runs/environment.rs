@@ -14,7 +14,6 @@ use super::chunk_run::{ChunkRun, working_directory};
 use super::error::ProgramError;
 use super::gpus::{Gpus, VISIBLE_DEVICES};
 use super::images::UnpackedImage;
-use super::user::own_name;
 use crate::shell::directory::Directory;
 
 /// Variables that programs inherit from the worker, each with a default in case the worker's
@@ -54,7 +53,7 @@ impl BaseEnvironment {
             let value = std::env::var_os(name).unwrap_or_else(|| (*default).into());
             (name.as_bytes().to_vec(), value.into_vec())
         });
-        let user = own_name().or_else(|| Some(std::env::var_os("USER")?.into_vec()));
+        let user = node::users::own_name().or_else(|| Some(std::env::var_os("USER")?.into_vec()));
         let user = user
             .iter()
             .flat_map(|user| USER_VARIABLES.map(|name| (name.to_vec(), user.clone())));

@@ -13,7 +13,6 @@ use super::current_run::CurrentRun;
 use super::images::UnpackedImage;
 use super::program::{SlotPlace, zg_directory};
 use super::slots::{CommandError, SlotNeeds};
-use super::user::{UnixUser, UserError};
 use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
 use crate::shell::inputs::stage::StageOrder;
 use crate::shell::outputs::left::RunRecord;
@@ -24,11 +23,9 @@ use crate::supply::InputError;
 const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
 /// The reason given for a run that was stopped before its start.
 const NOT_STARTED: &str = "the program was not started";
-/// The reasons why the job of another account is refused.
+/// The reason why the job of another account is refused.
 const NOT_FOR_SALE: &str = "cannot run the program: this worker has no sandbox, user ids or control groups \
                             for the jobs of other accounts. Its owner must start it as root";
-const FOREIGN_WITHOUT_USER: &str = "cannot run the program: on the worker of another account, a job needs a \
-                                    Unix user other than root";
 
 impl Shell {
     /// Puts a run into its slot, and starts it once its files are staged.
@@ -155,7 +152,6 @@ impl Shell {
     /// Starts the slot's current run, or reports why it cannot be started.
     pub(crate) fn try_start(&mut self, index: SlotIndex) {
         let current = self.runs.slots.current(index);
-        let level = current.level;
         if let Some(mount) = self
             .inputs
             .mount
@@ -200,13 +196,11 @@ impl Shell {
             Err(error) => return self.slot_failed(index, &error),
         }
 
-        let user = match self.user_of(index, level) {
+        let job = self.runs.slots.current(index).run.job.clone();
+        let user = match self.runs.user_of(&job) {
             Ok(user) => user,
             Err(why) => return self.give_up(index, format!("cannot run the program: {why}")),
         };
-        if needs.is_foreign && user.as_ref().is_none_or(|user| user.ids.user == 0) {
-            return self.give_up(index, FOREIGN_WITHOUT_USER.to_owned());
-        }
         self.runs.slots.current(index).run.user.clone_from(&user);
         let slot = self.runs.slots.at(index);
         let user = user.map(|user| (user.ids.user, user.ids.group));
@@ -218,22 +212,6 @@ impl Shell {
         }
 
         self.send_start(index);
-    }
-
-    /// The user of the slot's run. The user database may be slow, so it is read once for each job.
-    fn user_of(
-        &mut self,
-        index: SlotIndex,
-        level: SandboxLevel,
-    ) -> Result<Option<UnixUser>, UserError> {
-        let job = &self.runs.slots.current(index).run.job;
-        if let Some(user) = self.runs.users.get(&job.id) {
-            return Ok(user.clone());
-        }
-
-        let user = UnixUser::of_job(job, level)?;
-        self.runs.users.insert(job.id, user.clone());
-        Ok(user)
     }
 
     /// Builds the command for the run of a prepared slot, and sends it to the slot process.
@@ -623,15 +601,11 @@ fn foreign_directory(
 
 fn needs_of(current: &CurrentRun) -> SlotNeeds {
     let CurrentRun { run, level, .. } = current;
-    let account = run
-        .job
-        .user_id
-        .unwrap_or_else(|| rustix::process::geteuid().as_raw());
     SlotNeeds {
         level: *level,
         mount: current.mount,
         places: run.places().filter(|_| *level != SandboxLevel::None),
-        account: Some(account),
+        account: Some(run.job.user.id()),
         is_shared: run.memory.is_none(),
         is_foreign: run.job.is_foreign,
     }

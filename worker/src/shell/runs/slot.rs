@@ -49,7 +49,7 @@ pub(crate) struct Slot {
     clean_state: Option<Snapshot>,
     /// The owner of these directories. Valid while they match `clean_state`.
     owner: Option<u32>,
-    /// The user id of the account that has used the slot last. See `JobDetails::user_id`.
+    /// The user id of the account that has used the slot last. See `JobUser::id`.
     pub(super) account: Option<u32>,
     /// True while its process is exiting because the next run needs a new one.
     pub(crate) is_replaced: bool,

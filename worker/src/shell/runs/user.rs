@@ -1,37 +1,39 @@
-//! The Unix users of programs. A worker that runs as root starts each program as the user of the
-//! job's account.
+//! The Unix users of programs.
+//!
+//! A worker that runs as root with a sandbox starts each program as the user that the masters have
+//! stated, or refuses the job. Any other worker starts programs as itself, and so serves one
+//! account.
 
-use std::ffi::{CStr, CString};
 use std::fs;
 use std::io;
-use std::mem::MaybeUninit;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
-use std::ptr;
 
+use node::users;
 use rustix::process::geteuid;
 use sandbox::{CLUSTER_USER_HOME, CLUSTER_USER_NAME, Credentials};
-use wire::event::USER_ID_FIRST;
-use wire::{SandboxLevel, bytes_text};
+use wire::bytes_text;
+use wire::owner::{JobOwner, USER_ID_COUNT, USER_ID_FIRST, UserRefusal};
 
-use crate::core::JobDetails;
-
-/// Size of the buffer for an entry of the user database.
-const ENTRY_SIZE: usize = 16 * 1024;
+use crate::config::Config;
+use crate::core::{JobDetails, JobUser};
 
 /// Why this worker has no user for the programs of a job.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UserError {
-    #[error("this worker runs the jobs of other accounts only in a sandbox")]
-    ForeignWithoutSandbox,
-    #[error("this worker runs as root without a sandbox, so it runs only programs of operators")]
-    RootWithoutSandbox,
-    #[error("user {name} has id {found} on this worker, not {id}")]
-    OtherId { name: String, found: u32, id: u32 },
-    #[error("there is no user {name} on this worker")]
-    Unknown { name: String },
-    #[error("cannot look up user {name}: {source}")]
-    Lookup { name: String, source: io::Error },
+    #[error(
+        "this worker runs the jobs of other accounts only in a sandbox, under an id of their own"
+    )]
+    Foreign,
+    #[error("the id {id} is not one that the cluster allocates")]
+    NotAllocated { id: u32 },
+    #[error("this worker {}", refusal.text(owner))]
+    Refused {
+        refusal: UserRefusal,
+        owner: JobOwner,
+    },
+    #[error("cannot read the user database: {0}")]
+    Lookup(#[from] io::Error),
 }
 
 /// The user that a program runs as.
@@ -42,66 +44,119 @@ pub(crate) struct UnixUser {
     pub(crate) home: Vec<u8>,
 }
 
-impl UnixUser {
-    /// The user that runs this job's programs. `None` = the worker's user or, for operators, the
-    /// container image's user.
-    pub(crate) fn of_job(job: &JobDetails, level: SandboxLevel) -> Result<Option<Self>, UserError> {
-        if job.is_foreign
-            && (job.spec.uses_machine()
-                || level == SandboxLevel::None && job.spec.inputs.image.is_none())
-        {
-            return Err(UserError::ForeignWithoutSandbox);
+/// What decides which users this worker can take.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UserRules {
+    pub(crate) is_root: bool,
+    has_sandbox: bool,
+    allows_root: bool,
+    id_first: u32,
+}
+
+impl UserRules {
+    pub(crate) fn new(config: &Config, has_sandbox: bool) -> Self {
+        Self {
+            is_root: geteuid().is_root(),
+            has_sandbox,
+            // Without a sandbox, it serves only the account that has invited it.
+            allows_root: config.allow_root || !has_sandbox,
+            id_first: config.user_id_first,
         }
-        let Some(id) = job.user_id else {
+    }
+
+    /// The user that runs this job's programs. `None` = the worker's user, or the user that a
+    /// container image names if the worker's is root.
+    pub(crate) fn user_of(&self, job: &JobDetails) -> Result<Option<UnixUser>, UserError> {
+        let Some(id) = self.id_of(job)? else {
             return Ok(None);
         };
 
+        match &job.user {
+            JobUser::Named { name, .. } => named_user(job, name, id).map(Some),
+            JobUser::Allocated(_) | JobUser::Root => allocated_user(job, id).map(Some),
+        }
+    }
+
+    /// The id of the user that owns the inputs of a job.
+    pub(crate) fn owner_of_inputs(&self, job: &JobDetails) -> u32 {
+        let id = self.id_of(job).ok().flatten();
+        id.unwrap_or_else(|| geteuid().as_raw())
+    }
+
+    /// The id that `user_of` has, as far as the user database has no say.
+    fn id_of(&self, job: &JobDetails) -> Result<Option<u32>, UserError> {
         let has_image = job.spec.inputs.image.is_some();
-        let is_operator = id == USER_ID_FIRST;
-        if !geteuid().is_root() || has_image && is_operator && !job.is_foreign {
+        let is_confined = has_image || self.has_sandbox && !job.spec.host.no_sandbox;
+        let is_allocated = matches!(job.user, JobUser::Allocated(_));
+        if job.is_foreign && (job.spec.has_host_options() || !is_confined || !is_allocated) {
+            return Err(UserError::Foreign);
+        }
+        if !self.is_root {
             return Ok(None);
         }
-        if level == SandboxLevel::None && !has_image {
+
+        match job.user {
+            JobUser::Root if self.allows_root => Ok(None),
+            JobUser::Root => Err(refused(job, UserRefusal::Root)),
             // Other users cannot enter the worker's directory.
-            return if is_operator {
-                Ok(None)
-            } else {
-                Err(UserError::RootWithoutSandbox)
-            };
-        }
-
-        let Some(user_name) = &job.user_name else {
-            let ids = Credentials {
-                user: id,
-                group: id,
-                groups: Vec::new(),
-                is_of_cluster: true,
-            };
-            return Ok(Some(Self {
-                ids,
-                name: CLUSTER_USER_NAME.into(),
-                home: CLUSTER_USER_HOME.into(),
-            }));
-        };
-
-        let name = bytes_text(user_name);
-        match find(user_name) {
-            Ok(Some(found)) if found.ids.user == id => Ok(Some(found)),
-            Ok(Some(found)) => Err(UserError::OtherId {
-                name,
-                found: found.ids.user,
-                id,
-            }),
-            Ok(None) => Err(UserError::Unknown { name }),
-            Err(source) => Err(UserError::Lookup { name, source }),
+            _ if !is_confined && self.has_sandbox => Err(refused(job, UserRefusal::NoSandbox)),
+            _ if !is_confined => Ok(None),
+            JobUser::Named { id, .. } => Ok(Some(id)),
+            JobUser::Allocated(id) => match id.checked_sub(USER_ID_FIRST) {
+                Some(number @ ..USER_ID_COUNT) => Ok(Some(self.id_first + number)),
+                Some(_) | None => Err(UserError::NotAllocated { id }),
+            },
         }
     }
 }
 
-/// The id of the user that owns the inputs of a job.
-pub(crate) fn owner_of_inputs(job: &JobDetails, level: SandboxLevel) -> u32 {
-    let user = UnixUser::of_job(job, level).ok().flatten();
-    user.map_or_else(|| geteuid().as_raw(), |user| user.ids.user)
+/// A user that exists only in the cluster. Its id serves as its group too.
+fn allocated_user(job: &JobDetails, id: u32) -> Result<UnixUser, UserError> {
+    if users::is_in_use(id)? {
+        return Err(refused(job, UserRefusal::IdInUse { id }));
+    }
+
+    let ids = Credentials {
+        user: id,
+        group: id,
+        groups: Vec::new(),
+        is_of_cluster: true,
+    };
+    Ok(UnixUser {
+        ids,
+        name: CLUSTER_USER_NAME.into(),
+        home: CLUSTER_USER_HOME.into(),
+    })
+}
+
+/// The user of this machine that has both the name and the id.
+fn named_user(job: &JobDetails, name: &[u8], id: u32) -> Result<UnixUser, UserError> {
+    let Some(user) = users::by_name(name)? else {
+        return Err(refused(job, UserRefusal::Unknown));
+    };
+    if user.id != id {
+        return Err(refused(job, UserRefusal::OtherId { found: user.id }));
+    }
+
+    let ids = Credentials {
+        user: user.id,
+        group: user.group,
+        groups: user.groups(),
+        is_of_cluster: false,
+    };
+    Ok(UnixUser {
+        ids,
+        name: user.name.into_bytes(),
+        home: user.home.into_bytes(),
+    })
+}
+
+fn refused(job: &JobDetails, refusal: UserRefusal) -> UserError {
+    let mut owner = JobOwner::allocated(job.account, job.user.id());
+    if let JobUser::Named { name, .. } = &job.user {
+        owner.user_name = Some(bytes_text(name));
+    }
+    UserError::Refused { refusal, owner }
 }
 
 /// Changes the owner of a file, or of a directory and its contents. Does nothing if the user
@@ -121,104 +176,4 @@ pub(crate) fn give(path: &Path, user: u32) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// The name of the user that this process runs as.
-pub(crate) fn own_name() -> Option<Vec<u8>> {
-    // SAFETY: `look_up` passes pointers that are valid for the call, and the length of its buffer.
-    let own = look_up(|entry, buffer, found| unsafe {
-        libc::getpwuid_r(
-            geteuid().as_raw(),
-            entry,
-            buffer.as_mut_ptr(),
-            buffer.len(),
-            found,
-        )
-    });
-    Some(own.ok()??.name)
-}
-
-/// Looks up a user of this machine.
-fn find(name: &[u8]) -> io::Result<Option<UnixUser>> {
-    let name = CString::new(name)?;
-    // SAFETY: `look_up` passes pointers that are valid for the call, and the length of its buffer.
-    look_up(|entry, buffer, found| unsafe {
-        libc::getpwnam_r(
-            name.as_ptr(),
-            entry,
-            buffer.as_mut_ptr(),
-            buffer.len(),
-            found,
-        )
-    })
-}
-
-/// The groups of a user of this machine, including its own `group`.
-fn groups_of(name: &CStr, group: u32) -> Vec<u32> {
-    let mut groups = vec![0; 64];
-    loop {
-        let mut count = groups.len() as i32;
-        // SAFETY: the list has room for `count` groups.
-        let is_complete =
-            unsafe { libc::getgrouplist(name.as_ptr(), group, groups.as_mut_ptr(), &mut count) }
-                >= 0;
-        groups.resize(count as usize, 0);
-        if is_complete {
-            return groups;
-        }
-    }
-}
-
-/// Reads an entry of the user database with a function such as `getpwnam_r`.
-fn look_up(
-    read: impl FnOnce(*mut libc::passwd, &mut [libc::c_char], *mut *mut libc::passwd) -> i32,
-) -> io::Result<Option<UnixUser>> {
-    let mut entry = MaybeUninit::<libc::passwd>::uninit();
-    let mut buffer = vec![0; ENTRY_SIZE];
-    let mut found = ptr::null_mut();
-    let errno = read(entry.as_mut_ptr(), &mut buffer, &raw mut found);
-    if errno != 0 {
-        return Err(io::Error::from_raw_os_error(errno));
-    }
-    if found.is_null() {
-        return Ok(None);
-    }
-    // SAFETY: the call has filled the entry, whose texts are in the buffer.
-    let (entry, name, home) = unsafe {
-        let entry = entry.assume_init();
-        (
-            entry,
-            CStr::from_ptr(entry.pw_name),
-            CStr::from_ptr(entry.pw_dir).to_bytes().to_vec(),
-        )
-    };
-    let groups = groups_of(name, entry.pw_gid);
-    let ids = Credentials {
-        user: entry.pw_uid,
-        group: entry.pw_gid,
-        groups,
-        is_of_cluster: false,
-    };
-    Ok(Some(UnixUser {
-        ids,
-        name: name.to_bytes().to_vec(),
-        home,
-    }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn users_are_found_by_name() {
-        let root = find(b"root")
-            .expect("the database can be read")
-            .expect("root exists");
-        assert_eq!((root.ids.user, root.ids.group), (0, 0));
-        assert_eq!(
-            find(b"nobody-of-that-name").expect("the database can be read"),
-            None
-        );
-    }
 }

@@ -424,7 +424,7 @@ fn upkeep(upkeep: &Upkeep, backed_up_at: Option<WallTime>, now: WallTime) -> Vec
     if upkeep.operator_keys == 1 {
         all.push(Finding::advice(
             "there is only one operator's key",
-            "zg invite operator, and zg login on another machine",
+            "zg key add, and zg login on another machine",
         ));
     }
     if upkeep.is_deletion_paused {

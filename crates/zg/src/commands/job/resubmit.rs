@@ -15,12 +15,12 @@ use crate::commands::submit::attend::Attendance;
 /// The new job has the same command, options and stored files, and its chunks have the same numbers
 /// and rows. It starts immediately, even if the old one was held or had dependencies. With
 /// 36.failed, it also has the results of the chunks that have finished. To run them with changed
-/// files, repeat the command with --resume.
+/// files, repeat the command with --resume. It has the same owner, also if an operator submits it.
 #[derive(Args)]
 pub struct ResubmitCommand {
     /// A job or some of its chunks, e.g. 36, 36.failed or 36.1-3
     chunks: ChunkSelector,
-    /// Also resubmit the jobs that were aborted because of this one
+    /// Also resubmit the jobs of its owner that were aborted because of this one
     #[arg(long)]
     with_dependents: bool,
     #[command(flatten)]
@@ -64,6 +64,10 @@ fn again(
         Some(_) => Rerun::Repair(&chunks),
     };
     let graph = connection.again(&job, rerun, with_dependents)?;
+
+    if graph.jobs[0].spec.rerun_of.is_some() {
+        output.note(&format!("zg: the new job belongs to {}", job.owner));
+    }
 
     let number = job.number;
     let others = job.counts.total() - job.counts.finished;

@@ -1,8 +1,9 @@
 //! `zg key add`.
 
+use std::path::PathBuf;
+
 use clap::Args;
 use client::quantity::parse_duration_ms;
-use client::report::Failure;
 use terminal::context::{CommandResult, Context};
 use wire::Duration;
 
@@ -16,6 +17,9 @@ pub struct AddCommand {
     /// How long the invitation is valid
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms, default_value = "7d")]
     valid: u64,
+    /// File to write; - = standard output [default: ACCOUNT.invitation]
+    #[arg(short, long)]
+    output: Option<PathBuf>,
 }
 
 impl AddCommand {
@@ -24,9 +28,7 @@ impl AddCommand {
         let output = &context.output;
 
         let own = connection.own_account()?;
-        if own.is_operators() {
-            return Err(Failure::usage("operators have no account").hint("Use: zg invite operator"));
-        }
-        invite_person(connection, output, own, Duration::from_millis(self.valid))
+        let valid = Duration::from_millis(self.valid);
+        invite_person(connection, output, own, valid, self.output)
     }
 }

@@ -7,7 +7,6 @@ use terminal::output::local_time;
 use wire::record::KeyRecord;
 use wire::{AccountId, KeyKind};
 
-use crate::ui::accounts::owner_name;
 use crate::ui::ids;
 
 /// List your keys; operators see those of all accounts
@@ -40,7 +39,7 @@ impl ListCommand {
             let row = |(account, key): &(AccountId, KeyRecord)| {
                 vec![
                     wire::z85(&key.key.0),
-                    owner_name(*account),
+                    account.to_string(),
                     key.role.to_string(),
                     local_time(key.added_at),
                 ]

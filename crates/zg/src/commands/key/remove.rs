@@ -9,8 +9,6 @@ use terminal::output::Output;
 use wire::record::KeyRecord;
 use wire::{AccountId, ClientKey, KeyKind, Role};
 
-use crate::ui::accounts::owner_name;
-
 /// Revoke a key, for example that of a lost computer
 ///
 /// Its tokens and invitations end with it. The nodes and keys that joined through them are listed.
@@ -100,7 +98,7 @@ impl JoinedKey<'_> {
     fn row(&self) -> Vec<String> {
         vec![
             wire::z85(&self.record.key.0),
-            owner_name(self.account),
+            self.account.to_string(),
             self.record.role.to_string(),
             printable(self.node.as_deref().unwrap_or_default().as_bytes()),
             if self.is_revoked { "revoked" } else { "valid" }.to_owned(),

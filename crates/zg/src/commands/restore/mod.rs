@@ -24,12 +24,11 @@ use serde_json::json;
 use terminal::context::{CommandResult, Context};
 use terminal::output::local_time;
 use wire::record::AdmittedKey;
-use wire::{AccountId, ErrorCode, FileId, Hash, NodeId, Role};
+use wire::{ErrorCode, FileId, Hash, NodeId, Role};
 
 use super::backup::{self, read};
 use super::cluster::known::use_new_cluster;
 use crate::role;
-use crate::ui::accounts::owner_name;
 use master_dir::{endpoints_of, invalid, load_master, master_in, no_master};
 
 /// The settings of a master that do not depend on its machine.
@@ -313,14 +312,8 @@ fn free_name(state: &State, role: Role) -> String {
 
 /// The account, the kind, the holder and the text of each key that is valid.
 fn key_rows(state: &State) -> Vec<Vec<String>> {
-    let accounts = state
-        .directory
-        .record(AccountId::Operators)
-        .into_iter()
-        .chain(state.directory.records());
-
     let mut keys = Vec::new();
-    for account in accounts {
+    for account in state.directory.records() {
         let row = |key: &wire::record::KeyRecord| {
             let node = state
                 .nodes
@@ -329,7 +322,7 @@ fn key_rows(state: &State) -> Vec<Vec<String>> {
                 .map(|node| node.name.clone());
             let held_by = node.unwrap_or_else(|| key.role.to_string());
             vec![
-                owner_name(account.account),
+                account.account.to_string(),
                 key.kind.to_string(),
                 held_by,
                 wire::z85(&key.key.0),
@@ -338,7 +331,7 @@ fn key_rows(state: &State) -> Vec<Vec<String>> {
         keys.extend(account.keys.iter().map(row));
         keys.extend(account.keys.is_empty().then(|| {
             vec![
-                owner_name(account.account),
+                account.account.to_string(),
                 "-".into(),
                 "-".into(),
                 "-".into(),

@@ -22,7 +22,7 @@ pub struct AddCommand {
     #[arg(long, value_name = "TEXT", default_value = "")]
     note: String,
     /// Account that the token acts for; only operators can choose an account other than their own
-    #[arg(long = "as", value_name = "ACCOUNT")]
+    #[arg(long = "as", value_name = "ACCOUNT", value_parser = AccountId::from_display)]
     account: Option<AccountId>,
 }
 

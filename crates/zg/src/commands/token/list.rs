@@ -9,7 +9,6 @@ use terminal::output::local_time;
 use wire::record::{AccountRecord, KeyRecord};
 use wire::{AccountId, KeyKind};
 
-use crate::ui::accounts::owner_name;
 use crate::ui::ids;
 
 /// List your access tokens; operators see those of all accounts
@@ -53,7 +52,7 @@ impl ListCommand {
                     let note = printable(token.note.as_bytes());
                     vec![
                         wire::z85(&token.key.0),
-                        owner_name(*account),
+                        account.to_string(),
                         token.scope.to_string(),
                         expires,
                         note,

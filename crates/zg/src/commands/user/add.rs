@@ -3,15 +3,15 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use client::Connection;
 use client::escape::quoted;
 use client::quantity::parse_duration_ms;
-use client::{Connection, account};
 use node::invitation::InvitationFile;
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use wire::{AccountId, Duration, Role};
 
-use crate::commands::invite::check_new;
+use crate::commands::invite::{self, check_new};
 
 /// Invite a person to use the cluster
 ///
@@ -37,25 +37,26 @@ impl AddCommand {
             output,
             self.name,
             Duration::from_millis(self.valid),
+            None,
         )
     }
 }
 
+/// `path` is the file to write; `None` = NAME.invitation.
 pub fn invite_person(
     connection: &mut Connection,
     output: &Output,
     name: AccountId,
     valid: Duration,
+    path: Option<PathBuf>,
 ) -> CommandResult {
-    let path = PathBuf::from(format!("{name}.invitation"));
+    let path = path.unwrap_or_else(|| format!("{name}.invitation").into());
     check_new(&path)?;
-    account::save(
-        &InvitationFile::Single(connection.invite(Role::Client, name, 1, valid)?),
-        &path,
-    )?;
-    output.value("invitation", path.to_string_lossy().into(), || {
-        let path = quoted(&path);
-        format!("wrote {path}. Send it to {name} over a private channel. They log in with: zg login {path}\n")
-    });
-    Ok(0)
+
+    let file = InvitationFile::Single(connection.invite(Role::Client, name, 1, valid)?);
+    let next_steps = format!(
+        "Send it to {name} over a private channel. They log in with: zg login {}",
+        quoted(&path)
+    );
+    invite::write(output, &file, &path, &next_steps)
 }

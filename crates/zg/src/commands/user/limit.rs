@@ -110,8 +110,7 @@ impl LimitCommand {
 fn parse_owner(text: &str) -> Result<LimitOwner, wire::UserNameError> {
     match text {
         "default" => Ok(None),
-        ledger::OPERATOR_ACCOUNT => Ok(Some(AccountId::Operators)),
-        name => name.parse().map(Some),
+        name => AccountId::from_display(name).map(Some),
     }
 }
 

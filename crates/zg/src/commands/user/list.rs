@@ -7,7 +7,7 @@ use terminal::context::{CommandResult, Context};
 use wire::KeyKind;
 use wire::record::AccountRecord;
 
-use crate::ui::accounts::{owner_name, uses_json};
+use crate::ui::accounts::uses_json;
 use crate::ui::ids;
 
 /// List the accounts
@@ -29,7 +29,9 @@ impl ListCommand {
                 let value = to_json(account);
                 let keys = value["keys"].as_array().map_or(0, Vec::len);
                 vec![
-                    owner_name(account.account),
+                    account.account.to_string(),
+                    if account.is_operator() { "yes" } else { "" }.into(),
+                    unix_user_text(account),
                     keys.to_string(),
                     value["tokens"].to_string(),
                     value["open_invitations"].to_string(),
@@ -40,6 +42,8 @@ impl ListCommand {
             output.table(
                 &[
                     "NAME",
+                    "OPERATOR",
+                    "UNIX USER",
                     ">KEYS",
                     ">TOKENS",
                     ">INVITATIONS",
@@ -53,14 +57,25 @@ impl ListCommand {
     }
 }
 
+fn unix_user_text(account: &AccountRecord) -> String {
+    let id = account.user_id;
+    match &account.user_name {
+        Some(name) if account.is_user_for_host_options => format!("{name}:{id} for host options"),
+        Some(name) => format!("{name}:{id}"),
+        None => id.to_string(),
+    }
+}
+
 fn to_json(account: &AccountRecord) -> Value {
     let of_kind = |kind| account.keys.iter().filter(move |key| key.kind == kind);
     json!({
         "name": account.account.name(),
         "ledger_id": account.account.name().map(|_| ledger::Name::of(account.account).to_string()),
         "created_at": account.created_at.and_then(shape::time),
+        "is_operator": account.is_operator(),
         "unix_user": account.user_name,
         "unix_id": account.user_id,
+        "is_unix_user_for_host_options": account.is_user_for_host_options,
         "keys": of_kind(KeyKind::Connection).map(|key| wire::z85(&key.key.0)).collect::<Vec<_>>(),
         "tokens": of_kind(KeyKind::Token).count(),
         "open_invitations": of_kind(KeyKind::Invitation).count(),

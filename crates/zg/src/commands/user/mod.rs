@@ -4,6 +4,7 @@ pub mod add;
 mod limit;
 mod list;
 mod remove;
+mod set_operator;
 mod set_unix_user;
 
 use clap::Subcommand;
@@ -14,6 +15,7 @@ pub enum UserCommand {
     Add(add::AddCommand),
     List(list::ListCommand),
     Limit(limit::LimitCommand),
+    SetOperator(set_operator::SetOperatorCommand),
     SetUnixUser(set_unix_user::SetUnixUserCommand),
     Remove(remove::RemoveCommand),
 }
@@ -24,6 +26,7 @@ impl UserCommand {
             Self::Add(command) => command.execute(context),
             Self::List(command) => command.execute(context),
             Self::Limit(command) => command.execute(context),
+            Self::SetOperator(command) => command.execute(context),
             Self::SetUnixUser(command) => command.execute(context),
             Self::Remove(command) => command.execute(context),
         }

@@ -3,15 +3,18 @@
 use clap::Args;
 use terminal::context::{CommandResult, Context};
 use wire::AccountId;
-use wire::change::NamedUser;
+use wire::owner::NamedUser;
 
 /// Run an account's programs as a Unix user on the workers
 ///
 /// The account can then use --cwd, --stdout and --stderr with this user's files. The user must
 /// exist on the workers with the same name and ID. By default, each account runs under its own user
-/// ID.
+/// ID. Jobs that were submitted before keep their user. With root:0, they run only on workers with
+/// the setting allow_root.
 #[derive(Args)]
 pub struct SetUnixUserCommand {
+    /// Name of the account
+    #[arg(value_parser = AccountId::from_display)]
     name: AccountId,
     /// Name and id of the Unix user, e.g. alice:1001, or none
     #[arg(value_name = "USER:ID", value_parser = parse_unix_user)]
@@ -28,9 +31,9 @@ impl SetUnixUserCommand {
             .output
             .value("changed", changed.into(), || match &user {
                 Some(NamedUser { id, name: user }) => {
-                    format!("programs of {name} run as {user} ({id})\n")
+                    format!("new jobs of {name} run as {user} ({id})\n")
                 }
-                None => format!("programs of {name} run under the account's own user ID\n"),
+                None => format!("new jobs of {name} run under the account's own user ID\n"),
             });
         Ok(0)
     }
@@ -43,14 +46,7 @@ fn parse_unix_user(text: &str) -> Result<UnixUserChoice, String> {
     if text == "none" {
         return Ok(None);
     }
-    let found = text.split_once(':').and_then(|(name, id)| {
-        Some(NamedUser {
-            id: id.parse().ok()?,
-            name: name.into(),
-        })
-    });
-    found
-        .filter(|user| !user.name.is_empty())
+    text.parse()
         .map(Some)
-        .ok_or_else(|| "expected USER:ID, e.g. alice:1001, or none".into())
+        .map_err(|error| format!("{error}, or none"))
 }

@@ -4,7 +4,7 @@ use ledger::Name;
 use wire::change::{NewInvitation, NewToken};
 use wire::page_session::EndedSessions;
 use wire::record::AdmittedKey;
-use wire::{AccountId, ClientKey, NodeId, Role, WallTime};
+use wire::{AccountId, Audience, ClientKey, NodeId, Role, WallTime};
 
 use super::super::outcome::Changed;
 use super::{
@@ -55,6 +55,7 @@ impl AccountDirectory {
             number,
             created_at: stamp,
             unix_user: None,
+            is_operator: false,
         });
         account
     }
@@ -73,6 +74,7 @@ impl AccountDirectory {
             uses,
             seconds,
             ref allocation,
+            is_private,
         } = *invited;
 
         if let Some(known) = self.keys.get(&key) {
@@ -93,15 +95,21 @@ impl AccountDirectory {
             ends_at: after(stamp, seconds),
             uses_left: uses,
         };
-        let listed = ListedKey::new(account, role, usage, made_by, stamp);
-        self.keys.insert(
-            key,
-            ListedKey {
-                is_guest,
-                allocation: allocation.clone(),
-                ..listed
-            },
-        );
+        let mut listed = ListedKey {
+            is_guest,
+            allocation: allocation.clone(),
+            ..ListedKey::new(account, role, usage, made_by, stamp)
+        };
+        if role == Role::Worker && account.is_operators() {
+            listed.inviter = made_by
+                .and_then(|maker| self.account_of(maker))
+                .unwrap_or_default();
+        }
+        if role == Role::Worker && is_private {
+            listed.set_audience(Audience::Account(account));
+        }
+
+        self.keys.insert(key, listed);
         Ok(self.changed(1))
     }
 
@@ -183,6 +191,7 @@ impl AccountDirectory {
                     number,
                     created_at: stamp,
                     unix_user: None,
+                    is_operator: false,
                 },
             );
         }
@@ -273,6 +282,8 @@ impl AccountDirectory {
             return refuse("this invitation is for a guest worker: add --guest");
         }
 
+        let audience = self.audience_of_invitation(&known, stamp)?;
+
         let account = if known.role == Role::Gateway {
             self.open_for_gateways(stamp)
         } else {
@@ -280,25 +291,39 @@ impl AccountDirectory {
         };
         self.make_room(account, is_guest, stamp)?;
 
-        let holder = ListedKey::new(
-            account,
-            known.role,
-            KeyUse::Holder { node },
-            Some(invitation),
-            stamp,
-        );
-        self.keys.insert(
-            key,
-            ListedKey {
-                invitation: Some(invitation),
-                is_guest,
-                ..holder
-            },
-        );
+        let usage = KeyUse::Holder { node };
+        let mut holder = ListedKey {
+            invitation: Some(invitation),
+            is_guest,
+            inviter: known.inviter,
+            ..ListedKey::new(account, known.role, usage, Some(invitation), stamp)
+        };
+        if known.role == Role::Worker {
+            holder.set_audience(audience);
+        }
+        self.keys.insert(key, holder);
 
         let usage = KeyUse::Invitation { ends_at, uses_left };
         self.keys.insert(invitation, ListedKey { usage, ..known });
         Ok(self.changed(1))
+    }
+
+    /// Those whom a worker may serve that joins now. The invitation of an allocation serves those
+    /// whom its allocator does, and is valid only while that allocator runs.
+    fn audience_of_invitation(&self, invitation: &ListedKey, stamp: WallTime) -> Changed<Audience> {
+        let Some(allocation) = &invitation.allocation else {
+            return Ok(invitation.audience());
+        };
+
+        let account = invitation.account;
+        match self.allocators.plan_of(account, allocation, stamp) {
+            Some(plan) if plan.serves_all && self.is_operator(account) => Ok(Audience::Everybody),
+            Some(_) => Ok(Audience::Account(account)),
+            None => refuse(format!(
+                "the allocator of {allocation} has stopped, and its invitations with it: start zg \
+                 alloc again"
+            )),
+        }
     }
 
     fn holds(&self, node: NodeId) -> bool {

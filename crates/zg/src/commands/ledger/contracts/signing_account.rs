@@ -12,6 +12,7 @@ use ledger::action::{self, Type, canonical_json};
 use ledger::{Asset, Kind, MarketRules, Name, Reply, Symbol};
 use serde_json::{Map, Value, json};
 use wire::AccountId;
+use wire::query::GetOwnAccount;
 
 use crate::ui::json_text::plain;
 
@@ -21,11 +22,13 @@ pub struct SigningAccount {
 }
 
 impl SigningAccount {
-    /// Loads the key of an account. If it is the account of this login, a missing key is made and
-    /// authorized first.
+    /// Loads the key of an account. If it is the account of this login, or that of the operators
+    /// for one of them, a missing key is made and authorized first.
     pub fn open(connection: &mut Connection, name: Name) -> Result<Self, Failure> {
         let dir = connection.cluster().dir.clone();
-        if name == name_in_ledger(connection.own_account()?) {
+        let own = connection.ask(&GetOwnAccount)?;
+        let is_of_operators = name == name_in_ledger(AccountId::Operators) && own.is_operator();
+        if name == name_in_ledger(own.account) || is_of_operators {
             let account = Self {
                 name,
                 secret: key::make(&dir, name)?,

@@ -1,0 +1,224 @@
+//! The account of a job, and the Unix user that runs its programs.
+//!
+//! The user comes from the account alone, never from its rights. The masters state it, and a worker
+//! that cannot take it refuses the job. See `doc/decisions/0029-stated-rights.md`.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::AccountId;
+
+/// The first Unix user id that the cluster allocates; it belongs to the first account. Linux
+/// distributions assign the ids from here to 99,999 neither to users nor to containers. A worker
+/// may move the whole range.
+pub const USER_ID_FIRST: u32 = 70_000;
+/// Number of ids that the cluster can allocate.
+pub const USER_ID_COUNT: u32 = 30_000;
+
+/// A Unix user that exists on the workers' machines.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct NamedUser {
+    #[bilrost(1)]
+    pub id: u32,
+    #[bilrost(2)]
+    pub name: String,
+}
+
+/// A text that does not name a Unix user.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("expected USER:ID, such as alice:1001")]
+pub struct NamedUserError;
+
+impl NamedUser {
+    pub fn root() -> Self {
+        Self {
+            id: 0,
+            name: "root".into(),
+        }
+    }
+}
+
+impl FromStr for NamedUser {
+    type Err = NamedUserError;
+
+    fn from_str(text: &str) -> Result<Self, NamedUserError> {
+        let (name, id) = text.split_once(':').ok_or(NamedUserError)?;
+        if name.is_empty() {
+            return Err(NamedUserError);
+        }
+
+        Ok(Self {
+            id: id.parse().map_err(|_| NamedUserError)?,
+            name: name.into(),
+        })
+    }
+}
+
+/// `USER:ID`, as `from_str` reads it.
+impl fmt::Display for NamedUser {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.name, self.id)
+    }
+}
+
+/// The account and Unix user that a job runs as.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct JobOwner {
+    #[bilrost(1)]
+    pub account: AccountId,
+    /// Unix user id under which the job's programs run, on workers that can change their user;
+    /// `None` = no user is stated.
+    #[bilrost(2)]
+    pub user_id: Option<u32>,
+    /// Name of this Unix user. `None` = the cluster allocated the id to the account.
+    #[bilrost(3)]
+    pub user_name: Option<String>,
+    /// The id that the cluster allocated to the account, if `user_id` is that of a named user.
+    #[bilrost(4)]
+    pub allocated_id: Option<u32>,
+    /// True if the named user runs only the jobs with host options.
+    #[bilrost(5)]
+    pub is_for_host_options: bool,
+}
+
+impl JobOwner {
+    /// An account whose programs run under the id that the cluster allocated.
+    pub fn allocated(account: AccountId, id: u32) -> Self {
+        Self {
+            account,
+            user_id: Some(id),
+            ..Self::default()
+        }
+    }
+
+    /// The same account, with a user of the workers' machines.
+    pub fn mapped_to(self, user: NamedUser) -> Self {
+        Self {
+            allocated_id: self.allocated_id.or(self.user_id),
+            user_id: Some(user.id),
+            user_name: Some(user.name),
+            ..self
+        }
+    }
+
+    /// The same account, under its allocated id.
+    pub fn unmapped(&self) -> Self {
+        let id = if self.user_name.is_some() {
+            self.allocated_id
+        } else {
+            self.user_id
+        };
+        Self {
+            account: self.account,
+            user_id: id,
+            ..Self::default()
+        }
+    }
+
+    /// Chooses the user for one job of the account.
+    pub fn of_job(self, has_host_options: bool) -> Self {
+        if self.is_for_host_options && !has_host_options {
+            return self.unmapped();
+        }
+
+        // Only release 0.1 accepted such a job, and it meant root. Another user could not write the
+        // files that the job has begun.
+        if has_host_options && self.user_name.is_none() && self.account.is_operators() {
+            return self.mapped_to(NamedUser::root());
+        }
+        self
+    }
+}
+
+/// Why a worker cannot take the Unix user of a job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Oneof, bilrost::Message)]
+pub enum UserRefusal {
+    /// The user is root, and the worker's settings do not allow that.
+    Root,
+    /// The machine has no user of this name.
+    #[bilrost(tag(1), message)]
+    Unknown,
+    /// On the machine, the user of this name has another id.
+    #[bilrost(tag(2), message)]
+    OtherId { found: u32 },
+    /// The allocated id belongs to a user or a group of the machine.
+    #[bilrost(tag(3), message)]
+    IdInUse { id: u32 },
+    /// The job has `--no-sandbox`, but its user is not root.
+    #[bilrost(tag(4), message)]
+    NoSandbox,
+}
+
+impl UserRefusal {
+    /// Says what is wrong and how to mend it. The subject of the sentence is the worker.
+    pub fn text(self, owner: &JobOwner) -> String {
+        let account = owner.account;
+        let name = owner.user_name.as_deref().unwrap_or_default();
+        let wanted = owner.user_id.unwrap_or_default();
+        let remap = format!("zg user set-unix-user {account} USER:ID");
+
+        match self {
+            Self::Root => format!(
+                "runs no programs as root. Set allow_root = true in its settings and restart it, or \
+                 resubmit the job after: {remap}"
+            ),
+            Self::Unknown => format!(
+                "has no user {name}. Create {name} with id {wanted} there and restart the worker, \
+                 or resubmit the job after: {remap}"
+            ),
+            Self::OtherId { found } => format!(
+                "knows user {name} as id {found}, not {wanted}. Resubmit the job after: {remap}"
+            ),
+            Self::IdInUse { id } => format!(
+                "has a user or group with the id {id}, which it would give to account {account}. \
+                 Set user_id_first in its settings to the first of {USER_ID_COUNT} unused ids, and \
+                 restart it"
+            ),
+            Self::NoSandbox => format!(
+                "runs programs without a sandbox only as root. Leave out --no-sandbox, or resubmit \
+                 the job after: zg user set-unix-user {account} root:0"
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ann() -> JobOwner {
+        JobOwner::allocated("ann".parse().unwrap(), 70_001)
+    }
+
+    #[test]
+    fn a_mapped_account_keeps_its_allocated_id_for_the_workers_of_others() {
+        let mapped = ann().mapped_to(NamedUser::root());
+
+        assert_eq!(mapped.clone().of_job(false).user_id, Some(0));
+        assert_eq!(mapped.unmapped(), ann());
+    }
+
+    #[test]
+    fn a_starter_is_mapped_only_for_jobs_with_host_options() {
+        let starter = JobOwner {
+            is_for_host_options: true,
+            ..ann().mapped_to("alice:1001".parse().unwrap())
+        };
+
+        assert_eq!(starter.clone().of_job(true).user_id, Some(1001));
+        assert_eq!(starter.of_job(false), ann());
+    }
+
+    #[test]
+    fn a_host_job_that_release_0_1_accepted_from_an_operator_stays_roots() {
+        let first = JobOwner::allocated(AccountId::Operators, USER_ID_FIRST);
+
+        assert_eq!(first.clone().of_job(true).user_id, Some(0));
+        assert_eq!(first.clone().of_job(false), first);
+    }
+
+    #[test]
+    fn host_options_make_no_other_account_root() {
+        assert_eq!(ann().of_job(true), ann());
+    }
+}
