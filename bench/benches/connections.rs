@@ -171,7 +171,7 @@ fn main() {
         .map(|role| nodes.iter().find(|it| it.role == role).expect("one").pid);
     let valid = Duration::from_secs(3_600);
     let invitation = connection
-        .invite(Role::Worker, AccountId::Operators, WORKERS[3], valid)
+        .invite(Role::Worker, AccountId::First, WORKERS[3], valid)
         .expect("an invitation");
 
     println!(

@@ -239,7 +239,7 @@ fn an_account_cannot_take_the_idempotency_key_of_another() {
     let mut master = ann_and_bob();
     let keyed = |account| JobId::keyed(wire::Hash([3; 32]), account);
     for id in [
-        keyed(AccountId::Operators),
+        keyed(AccountId::First),
         keyed(account("ann")),
         keyed(account("ann")).part(wire::Hash([4; 32])),
     ] {

@@ -871,7 +871,7 @@ fn a_file_is_recorded_once_and_gains_copies() {
         replica
             .state
             .files
-            .record(file.file, AccountId::Operators)
+            .record(file.file, AccountId::First)
             .unwrap()
             .copies,
         2

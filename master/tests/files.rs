@@ -491,7 +491,7 @@ fn a_drained_node_can_be_removed_when_its_files_have_other_copies() {
     assert_eq!(
         log.state
             .files
-            .record(both, AccountId::Operators)
+            .record(both, AccountId::First)
             .map(|record| record.copies),
         Some(1)
     );
@@ -525,7 +525,7 @@ fn removing_a_node_with_the_only_copy_of_a_file_needs_a_flag() {
     assert_eq!(
         log.state
             .files
-            .record(file, AccountId::Operators)
+            .record(file, AccountId::First)
             .map(|record| record.copies),
         Some(0),
         "the file exists, because a job uses it"
@@ -534,7 +534,7 @@ fn removing_a_node_with_the_only_copy_of_a_file_needs_a_flag() {
     assert_eq!(
         log.state
             .files
-            .record(file, AccountId::Operators)
+            .record(file, AccountId::First)
             .map(|record| record.copies),
         Some(0),
         "receipts of a removed node are ignored"
@@ -543,7 +543,7 @@ fn removing_a_node_with_the_only_copy_of_a_file_needs_a_flag() {
     assert_eq!(
         log.state
             .files
-            .record(file, AccountId::Operators)
+            .record(file, AccountId::First)
             .map(|record| record.copies),
         Some(1),
         "another node has a copy"
@@ -553,7 +553,7 @@ fn removing_a_node_with_the_only_copy_of_a_file_needs_a_flag() {
     assert_eq!(
         log.state
             .files
-            .record(file, AccountId::Operators)
+            .record(file, AccountId::First)
             .map(|record| record.copies),
         Some(2),
         "the node registered again"

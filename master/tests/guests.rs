@@ -134,7 +134,7 @@ fn with_allocation(serves_all: bool) -> Scenario {
 
     let invitation = NewInvitation {
         allocation: Some("a-1".into()),
-        ..NewInvitation::new(AccountId::Operators, INVITATION, Role::Worker, 30 * 86_400)
+        ..NewInvitation::new(AccountId::First, INVITATION, Role::Worker, 30 * 86_400)
     };
     master.receives(CLIENT_PEER, change_access(AccessChange::Invite(invitation)));
     master
@@ -175,7 +175,7 @@ fn reach_of_guest(serves_all: bool) -> (Option<AccountId>, bool) {
 
 #[test]
 fn a_guest_serves_no_more_accounts_than_its_allocator() {
-    assert_eq!(reach_of_guest(false), (Some(AccountId::Operators), false));
+    assert_eq!(reach_of_guest(false), (Some(AccountId::First), false));
     assert_eq!(reach_of_guest(true), (None, true));
 }
 

@@ -17,7 +17,7 @@ pub enum AccountId {
     /// The account with which a cluster starts. It is always an operator, and it owns the nodes of
     /// the cluster. Its name is empty in messages, and `FIRST_ACCOUNT_NAME` for people.
     #[default]
-    Operators,
+    First,
     User(UserName),
 }
 
@@ -53,19 +53,19 @@ impl AccountId {
     /// Reads what `Display` writes: a user name, or `FIRST_ACCOUNT_NAME`.
     pub fn from_display(text: &str) -> Result<Self, UserNameError> {
         if text == FIRST_ACCOUNT_NAME {
-            return Ok(Self::Operators);
+            return Ok(Self::First);
         }
         text.parse()
     }
 
-    pub fn is_operators(self) -> bool {
-        self == Self::Operators
+    pub fn is_first(self) -> bool {
+        self == Self::First
     }
 
     /// The name, padded with zeros, as packed messages have it. The first account has only zeros.
     pub fn padded(self) -> [u8; NAME_LENGTH_MAX] {
         match self {
-            Self::Operators => [0; NAME_LENGTH_MAX],
+            Self::First => [0; NAME_LENGTH_MAX],
             Self::User(name) => name.0,
         }
     }
@@ -74,7 +74,7 @@ impl AccountId {
     pub fn from_padded(bytes: &[u8; NAME_LENGTH_MAX]) -> Option<Self> {
         let name = str::from_utf8(bytes).ok()?.trim_end_matches('\0');
         if name.is_empty() {
-            Some(Self::Operators)
+            Some(Self::First)
         } else {
             name.parse().ok()
         }
@@ -83,7 +83,7 @@ impl AccountId {
     /// The user name. `None` for the first account.
     pub fn name(&self) -> Option<&str> {
         match self {
-            Self::Operators => None,
+            Self::First => None,
             Self::User(name) => Some(name.as_str()),
         }
     }
@@ -116,9 +116,9 @@ impl fmt::Display for AccountId {
 
 field_as!(
     AccountId, String, General,
-    empty AccountId::Operators,
+    empty AccountId::First,
     to |account| account.name().unwrap_or_default().to_owned(),
-    from |name| if name.is_empty() { Some(AccountId::Operators) } else { name.parse().ok() }
+    from |name| if name.is_empty() { Some(AccountId::First) } else { name.parse().ok() }
 );
 
 /// Those with whom a job is shared, or whom a worker may serve.

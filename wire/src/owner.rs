@@ -123,7 +123,7 @@ impl JobOwner {
 
         // Only release 0.1 accepted such a job, and it meant root. Another user could not write the
         // files that the job has begun.
-        if has_host_options && self.user_name.is_none() && self.account.is_operators() {
+        if has_host_options && self.user_name.is_none() && self.account.is_first() {
             return self.mapped_to(NamedUser::root());
         }
         self
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn a_host_job_that_release_0_1_accepted_from_an_operator_stays_roots() {
-        let first = JobOwner::allocated(AccountId::Operators, USER_ID_FIRST);
+        let first = JobOwner::allocated(AccountId::First, USER_ID_FIRST);
 
         assert_eq!(first.clone().of_job(true).user_id, Some(0));
         assert_eq!(first.clone().of_job(false), first);

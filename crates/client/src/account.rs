@@ -91,7 +91,7 @@ impl Connection {
     ) -> Result<Invitation, ClientError> {
         self.add_invitation(|key| NewInvitation {
             uses,
-            is_private: owner.is_operators(),
+            is_private: owner.is_first(),
             ..NewInvitation::new(owner, key, Role::Worker, valid.as_secs())
         })
     }

@@ -89,7 +89,7 @@ impl Connection {
 
 /// The name under which an account of the cluster signs.
 pub fn name_in_ledger(account: AccountId) -> Name {
-    if account.is_operators() {
+    if account.is_first() {
         ledger::OPERATOR_ACCOUNT.parse().expect("a valid name")
     } else {
         Name::of(account)

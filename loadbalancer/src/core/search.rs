@@ -313,7 +313,7 @@ impl LoadBalancer {
                 let first = (
                     limits.first,
                     JobRank::first_of(Tier::Service),
-                    AccountId::Operators,
+                    AccountId::First,
                 );
                 let short = jobs
                     .by_limit

@@ -342,7 +342,7 @@ fn request_frame(
     let is_foreign = worker
         .kind
         .account
-        .is_some_and(|owner| !owner.is_operators() && owner != view.owner.account);
+        .is_some_and(|owner| !owner.is_first() && owner != view.owner.account);
     // On somebody else's machine, a user of this name or id is another person.
     let owner = if is_foreign {
         &view.owner.unmapped()

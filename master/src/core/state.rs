@@ -257,7 +257,7 @@ impl State {
         self.index = index;
         let mut applied = AppliedEntry::default();
 
-        self.applying = Some(AccountId::Operators);
+        self.applying = Some(AccountId::First);
         self.apply_requests(entry, &mut applied);
         self.applying = None;
 

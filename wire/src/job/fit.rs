@@ -465,7 +465,7 @@ mod tests {
         let pools = [("licence".to_owned(), 2)].into();
         let demand = JobDemand {
             shape: &shape,
-            owner: AccountId::Operators,
+            owner: AccountId::First,
             time_limit: None,
             pools: &pools,
         };

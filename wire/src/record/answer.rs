@@ -482,7 +482,7 @@ impl JobRecord {
             array: ArraySpec::plain(u32::try_from(counts.total()).unwrap_or(u32::MAX)),
             command: Vec::new(),
             files_lost: 0,
-            owner: AccountId::Operators,
+            owner: AccountId::First,
             control: JobControl::default(),
             blocked: 0,
             waits_for: Vec::new(),
@@ -536,7 +536,7 @@ pub struct AccountRecord {
 
 impl AccountRecord {
     pub fn is_operator(&self) -> bool {
-        self.is_granted_operator || self.account.is_operators()
+        self.is_granted_operator || self.account.is_first()
     }
 }
 

@@ -153,7 +153,7 @@ impl JobDetails {
             inputs: Vec::new(),
             spec,
             additions: JobAdditions::default(),
-            account: AccountId::Operators,
+            account: AccountId::First,
             user: JobUser::Root,
             is_foreign: false,
         }

@@ -530,7 +530,7 @@ pub(super) fn payment(
     let protocol = protocol.map(|owner| owner.0);
     let researcher = match researcher {
         Some(researcher) => researcher.0,
-        None if referents.sender.is_operators() => protocol?,
+        None if referents.sender.is_first() => protocol?,
         None => protocol.and(Some(referents.sender))?,
     };
     Some(JobPayment {

@@ -80,7 +80,7 @@ impl Ledger {
             .filter(|task| task.digest == Some(digest))
             .peekable();
         let is_hidden = |task: &Task| task.is_private && task.owner != Name::of(account);
-        !account.is_operators() && tasks.peek().is_some() && tasks.all(is_hidden)
+        !account.is_first() && tasks.peek().is_some() && tasks.all(is_hidden)
     }
 
     /// BLAKE3 hashes of the stored images of all tasks.

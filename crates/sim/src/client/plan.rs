@@ -26,7 +26,7 @@ impl JobPlan {
             behaviour,
             spec: JobSpec::default(),
             input: None,
-            owner: AccountId::Operators,
+            owner: AccountId::First,
         }
     }
 

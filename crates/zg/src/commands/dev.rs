@@ -414,8 +414,7 @@ fn page_address(connection: &mut Connection, layout: &Layout) -> Result<Option<S
         Ok(token) => token,
         Err(_) => {
             connection.timeout = READY_TIMEOUT;
-            let token =
-                connection.create_token(AccountId::Operators, Scope::Admin, None, "zg dev")?;
+            let token = connection.create_token(AccountId::First, Scope::Admin, None, "zg dev")?;
             layout::write(&path, &token, 0o600)?;
             token
         }

@@ -65,7 +65,7 @@ impl InviteCommand {
 
         // The nodes that an operator invites belong to the cluster, and outlive her account.
         let account = if own.is_operator() {
-            AccountId::Operators
+            AccountId::First
         } else {
             own.account
         };

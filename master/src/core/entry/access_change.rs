@@ -60,7 +60,7 @@ pub(super) fn check_access_change(change: &AccessChange) -> Result<(), String> {
             holder: account, ..
         }
         | AccessChange::ChangeProject { name: account, .. }
-            if account.is_operators() =>
+            if account.is_first() =>
         {
             return Err("the name of the account is missing".into());
         }

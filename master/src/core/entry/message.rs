@@ -448,7 +448,7 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
         cpus_milli: fixed.cpus_milli,
         memory: fixed.memory,
         sandbox,
-        account: fixed.serves_one_account.then_some(AccountId::Operators),
+        account: fixed.serves_one_account.then_some(AccountId::First),
         placement: Placement {
             weight: fixed.weight,
             failure_domain,

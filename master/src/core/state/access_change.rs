@@ -79,7 +79,7 @@ impl State {
                 self.change_unix_user(account, |directory| directory.set_unix_user(account, user))?
             }
             AccessChange::MapStarter(starter) => {
-                let first = AccountId::Operators;
+                let first = AccountId::First;
                 self.change_unix_user(first, |directory| Ok(directory.map_starter(starter)))?
             }
             AccessChange::SetOperator {

@@ -51,7 +51,7 @@ impl AdminEvents {
             .take_while(|event| !is_recent(event, at))
             .count();
         events.drain(..old);
-        if account.is_operators() || events.len() < 2 * RECENT_EVENTS_MAX {
+        if account.is_first() || events.len() < 2 * RECENT_EVENTS_MAX {
             events.push(EventRecord { at, account, text });
         }
     }
@@ -71,7 +71,7 @@ impl AdminEvents {
             .0
             .get(&account)
             .and_then(|events| events.iter().nth_back(RECENT_EVENTS_MAX - 1));
-        !account.is_operators() && event.is_some_and(|event| is_recent(event, now))
+        !account.is_first() && event.is_some_and(|event| is_recent(event, now))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &EventRecord> {
@@ -261,7 +261,7 @@ fn access_text(state: &State, change: &AccessChange) -> Option<String> {
         }
         AccessChange::MapStarter(NamedUser { id, name }) => format!(
             "set the Unix user of {} to {name} ({id}), for jobs with host options",
-            AccountId::Operators
+            AccountId::First
         ),
         AccessChange::AddGateway { url } => format!("add the gateway {url}"),
         AccessChange::SetUnixUser {
@@ -287,7 +287,7 @@ mod tests {
     fn nobody_can_push_events_out() {
         let (mut events, now) = (AdminEvents::default(), WallTime(1));
         let [ann, bob] = ["ann", "bob"].map(|name| name.parse().unwrap());
-        events.push(now, AccountId::Operators, "add a master".into());
+        events.push(now, AccountId::First, "add a master".into());
         events.push(now, ann, "invite the thief".into());
         (0..3 * RECENT_EVENTS_MAX).for_each(|_| events.push(now, ann, "noise".into()));
         let texts: Vec<&str> = events.iter().map(|event| &*event.text).collect();

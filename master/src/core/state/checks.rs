@@ -117,7 +117,7 @@ impl State {
         let Ok(submit) = submit_of(&frame) else {
             return;
         };
-        let number = self.add_job(&submit, AccountId::Operators);
+        let number = self.add_job(&submit, AccountId::First);
         let job = self.jobs.get_mut(&id).expect("it was just added");
         job.is_hidden = true;
         // A tester's own work must not keep the check waiting.

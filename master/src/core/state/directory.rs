@@ -65,7 +65,7 @@ impl Caller {
             | Self::Account(account)
             | Self::Worker(Audience::Account(account)) => account,
             Self::Worker(Audience::Everybody) | Self::Invited(_) | Self::Revoked => {
-                AccountId::Operators
+                AccountId::First
             }
         }
     }
@@ -196,7 +196,7 @@ impl AccountDirectory {
     /// a token has expired.
     pub fn caller(&self, key: ClientKey, now: WallTime) -> Caller {
         match self.keys.get(&key) {
-            None if key == ClientKey::default() => Caller::Operator(AccountId::Operators),
+            None if key == ClientKey::default() => Caller::Operator(AccountId::First),
             None => Caller::Revoked,
             Some(ListedKey {
                 usage: KeyUse::Token { ends_at, .. },
@@ -225,7 +225,7 @@ impl AccountDirectory {
     }
 
     pub fn is_operator(&self, account: AccountId) -> bool {
-        account.is_operators() || self.accounts.get(&account).is_some_and(|it| it.is_operator)
+        account.is_first() || self.accounts.get(&account).is_some_and(|it| it.is_operator)
     }
 
     /// Those whom the worker with this key may serve.
@@ -238,9 +238,9 @@ impl AccountDirectory {
     /// The account that has invited the worker with this key.
     pub fn inviter(&self, key: ClientKey) -> AccountId {
         match self.keys.get(&key) {
-            Some(key) if key.account.is_operators() => key.inviter,
+            Some(key) if key.account.is_first() => key.inviter,
             Some(key) => key.account,
-            None => AccountId::Operators,
+            None => AccountId::First,
         }
     }
 
@@ -274,7 +274,7 @@ impl AccountDirectory {
             let of_person = listed.role == Role::Client;
             // A nonzero account makes the receiving node ask the masters for the key's rights.
             let packed = Name::of(listed.account).0;
-            let marked = if listed.account.is_operators() {
+            let marked = if listed.account.is_first() {
                 u64::MAX
             } else {
                 packed
@@ -302,7 +302,7 @@ impl AccountDirectory {
             };
 
             let is_needed = to != Role::LoadBalancer || !of_person;
-            let node = if !listed.account.is_operators() && of_person {
+            let node = if !listed.account.is_first() && of_person {
                 NodeId::NIL
             } else {
                 node
@@ -334,7 +334,7 @@ impl AccountDirectory {
 
     /// Like `has`, but also true for the first account.
     pub fn exists(&self, account: AccountId) -> bool {
-        account.is_operators() || self.has(account)
+        account.is_first() || self.has(account)
     }
 
     fn changed(&mut self, count: u64) -> u64 {
@@ -473,7 +473,7 @@ impl AccountDirectory {
     /// Grants or withdraws the rights of an operator. The tokens and invitations that the account
     /// has made for others end with these rights.
     pub(super) fn set_operator(&mut self, account: AccountId, is_operator: bool) -> Changed {
-        if account.is_operators() && !is_operator {
+        if account.is_first() && !is_operator {
             return refuse(format!(
                 "the account {account} is always an operator: remove its keys instead"
             ));
@@ -553,7 +553,7 @@ impl AccountDirectory {
         account: AccountId,
         unix_user: Option<NamedUser>,
     ) -> Changed {
-        if account.is_operators() {
+        if account.is_first() {
             let first_user = Some(FirstUser {
                 user: unix_user,
                 is_starter: false,
@@ -606,7 +606,7 @@ impl AccountDirectory {
         let id = USER_ID_FIRST + known.map_or(0, |known| known.number);
         let allocated = JobOwner::allocated(account, id);
 
-        let first = self.first_user.as_ref().filter(|_| account.is_operators());
+        let first = self.first_user.as_ref().filter(|_| account.is_first());
         let user = match first {
             Some(first) => first.user.clone(),
             None => known.and_then(|known| known.unix_user.clone()),
@@ -624,7 +624,7 @@ impl AccountDirectory {
     pub fn record(&self, account: AccountId) -> Option<AccountRecord> {
         let created_at = match self.accounts.get(&account) {
             Some(known) => Some(known.created_at),
-            None if account.is_operators() => None,
+            None if account.is_first() => None,
             None => return None,
         };
 
@@ -639,7 +639,7 @@ impl AccountDirectory {
             user_id: owner.user_id?,
             user_name: owner.user_name,
             is_user_for_host_options: owner.is_for_host_options,
-            is_granted_operator: self.is_operator(account) && !account.is_operators(),
+            is_granted_operator: self.is_operator(account) && !account.is_first(),
             keys,
             uses: Vec::new(),
         })
@@ -682,7 +682,7 @@ impl AccountDirectory {
 
     /// The records of all accounts. That of the first account comes first.
     pub fn records(&self) -> impl Iterator<Item = AccountRecord> + '_ {
-        std::iter::once(&AccountId::Operators)
+        std::iter::once(&AccountId::First)
             .chain(self.accounts.keys())
             .filter_map(|account| self.record(*account))
     }
@@ -714,14 +714,14 @@ impl ListedKey {
             is_guest: false,
             allocation: None,
             serves: None,
-            inviter: AccountId::Operators,
+            inviter: AccountId::First,
         }
     }
 
     /// Those whom a worker with this key may serve.
     fn audience(&self) -> Audience {
         self.serves.unwrap_or(match self.account {
-            AccountId::Operators => Audience::Everybody,
+            AccountId::First => Audience::Everybody,
             AccountId::User(_) => Audience::Account(self.account),
         })
     }

@@ -33,7 +33,7 @@ impl State {
     /// does every other operator.
     pub fn file_viewer(&self, account: AccountId) -> AccountId {
         if self.directory.is_operator(account) {
-            AccountId::Operators
+            AccountId::First
         } else {
             account
         }

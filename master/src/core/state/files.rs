@@ -288,7 +288,7 @@ impl FileTable {
         let seen = || {
             file.holders
                 .iter()
-                .filter(|hold| account.is_operators() || hold.account == account)
+                .filter(|hold| account.is_first() || hold.account == account)
         };
         let parts = file
             .parts
@@ -577,7 +577,7 @@ impl FileTable {
 
     /// True if this account may use the file.
     pub fn is_held(&self, id: FileId, account: AccountId) -> bool {
-        account.is_operators() || self.has_hold(id, account)
+        account.is_first() || self.has_hold(id, account)
     }
 
     /// True if the file exists and this account may use it.

@@ -295,8 +295,8 @@ mod tests {
         assert!(forgotten.is_too_old(a_job(7, 12), ann()) && !forgotten.names(a_job(7, 12)));
         assert!(forgotten.names(a_job(7, 13)) && !forgotten.is_too_old(a_job(7, 13), ann()));
         // Another account is not affected, and its uuids displace those of the first.
-        assert!(!forgotten.is_too_old(a_job(7, 5), AccountId::Operators));
-        forgotten.insert(a_job(7, 5), AccountId::Operators);
+        assert!(!forgotten.is_too_old(a_job(7, 5), AccountId::First));
+        forgotten.insert(a_job(7, 5), AccountId::First);
         assert!(forgotten.names(a_job(7, 5)) && !forgotten.names(a_job(7, 13)));
     }
 

@@ -22,7 +22,7 @@ impl State {
         let (name, key) = ledger.offered_key(command)?;
         let (own, is_first_key) = match self.caller(sender) {
             Caller::Operator(_) if name == operator_name() => (name, false),
-            Caller::Operator(AccountId::Operators) => return None,
+            Caller::Operator(AccountId::First) => return None,
             Caller::Operator(account) | Caller::Account(account)
                 if account != gateway_account() =>
             {
@@ -91,7 +91,7 @@ impl State {
             .ledger
             .as_ref()?
             .is_of_operators(name)
-            .then_some(AccountId::Operators))
+            .then_some(AccountId::First))
     }
 
     /// Refuses an order with anything but the name of a secret where a password could be. The

@@ -121,7 +121,7 @@ fn the_values_of_the_meter_have_the_bytes_of_tuples() {
 
 #[test]
 fn the_keys_of_budgets_have_the_bytes_and_the_order_of_tuples() {
-    let holders = [AccountId::Operators, "ann".parse().unwrap()];
+    let holders = [AccountId::First, "ann".parse().unwrap()];
     let units = BudgetUnit::ALL;
     assert_tuple!(
         as_keys,

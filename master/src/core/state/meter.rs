@@ -571,6 +571,6 @@ impl State {
         self.nodes
             .get(&node)?
             .account
-            .filter(|account| !account.is_operators())
+            .filter(|account| !account.is_first())
     }
 }

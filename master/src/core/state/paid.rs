@@ -106,7 +106,7 @@ impl State {
             let shape = job.shape();
             let of_cluster = self
                 .worker_kinds()
-                .filter(|(kind, _)| kind.account.is_none_or(|it| it.is_operators()));
+                .filter(|(kind, _)| kind.account.is_none_or(|it| it.is_first()));
             let of_cluster = of_cluster.filter(|(kind, _)| kind.total.covers(&shape.resources()));
             let admitted = shape.admitted.iter().filter_map(|(node, cpus_milli)| {
                 Some(

@@ -183,7 +183,7 @@ impl State {
     pub(super) fn fund_owner(&self, project: AccountId) -> Option<Name> {
         let ledger = self.ledger.as_ref()?;
         let owner = self.projects.get(project)?.owner;
-        let owner = if owner.is_operators() {
+        let owner = if owner.is_first() {
             ledger.cluster_account()
         } else {
             Name::of(owner)

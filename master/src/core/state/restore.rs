@@ -130,7 +130,7 @@ impl State {
         self.keys_version += 1;
         self.admin_events.push(
             now.max(self.stamp),
-            AccountId::Operators,
+            AccountId::First,
             "restore the cluster".into(),
         );
         ahead(|it| it.term, 1_000_000, 10)

@@ -181,7 +181,7 @@ impl State {
         let owner = self
             .directory
             .of_ledger(container.customer)
-            .unwrap_or(AccountId::Operators);
+            .unwrap_or(AccountId::First);
         if !container.secrets.is_empty() && self.owner_of_secrets(container.customer) != Some(owner)
         {
             return Err(format!(

@@ -325,7 +325,7 @@ impl Stager {
     /// can write one, and the cache holds the files of all accounts.
     pub(super) fn check_tree(&self, job: &JobDetails, input: &InputFile) -> Result<(), InputError> {
         // The first account may read every file.
-        let is_of_account = !job.account.is_operators();
+        let is_of_account = !job.account.is_first();
         let Some(masters) = self.context.masters.as_ref().filter(|_| is_of_account) else {
             return Ok(());
         };

@@ -42,12 +42,8 @@ impl RecoverCommand {
             certificate,
             node,
         })?;
-        let invitation = connection.invite(
-            Role::Client,
-            AccountId::Operators,
-            1,
-            Duration::from_secs(600),
-        )?;
+        let invitation =
+            connection.invite(Role::Client, AccountId::First, 1, Duration::from_secs(600))?;
         log_in(context, &invitation, None)
     }
 }

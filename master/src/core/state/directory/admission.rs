@@ -33,7 +33,7 @@ impl AccountDirectory {
             let account = if role == Role::Gateway {
                 self.open_for_gateways(stamp)
             } else {
-                AccountId::Operators
+                AccountId::First
             };
             let key = ListedKey::new(
                 account,
@@ -100,7 +100,7 @@ impl AccountDirectory {
             allocation: allocation.clone(),
             ..ListedKey::new(account, role, usage, made_by, stamp)
         };
-        if role == Role::Worker && account.is_operators() {
+        if role == Role::Worker && account.is_first() {
             listed.inviter = made_by
                 .and_then(|maker| self.account_of(maker))
                 .unwrap_or_default();
@@ -166,7 +166,7 @@ impl AccountDirectory {
             return refuse("this name belonged to a removed account: choose another name");
         }
 
-        if !account.is_operators() && !self.has(account) {
+        if !account.is_first() && !self.has(account) {
             let id = Name::of(account);
             if let Some(other) = self
                 .accounts
@@ -231,7 +231,7 @@ impl AccountDirectory {
         } else {
             (KEYS_PER_ACCOUNT_MAX, "keys and tokens", "revoke some")
         };
-        if account.is_operators() || self.keys.values().filter(is_counted).count() < max {
+        if account.is_first() || self.keys.values().filter(is_counted).count() < max {
             return Ok(());
         }
         refuse(format!(

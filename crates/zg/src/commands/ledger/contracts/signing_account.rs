@@ -27,7 +27,7 @@ impl SigningAccount {
     pub fn open(connection: &mut Connection, name: Name) -> Result<Self, Failure> {
         let dir = connection.cluster().dir.clone();
         let own = connection.ask(&GetOwnAccount)?;
-        let is_of_operators = name == name_in_ledger(AccountId::Operators) && own.is_operator();
+        let is_of_operators = name == name_in_ledger(AccountId::First) && own.is_operator();
         if name == name_in_ledger(own.account) || is_of_operators {
             let account = Self {
                 name,
