@@ -1,7 +1,9 @@
 //! Offers of nodes, and the containers that are reserved on them.
 
-use wire::hex;
+use wire::change::AccessChange;
+use wire::owner::{NamedUser, USER_ID_FIRST};
 use wire::record::ChunkItem;
+use wire::{AccountId, hex};
 
 use super::*;
 
@@ -127,7 +129,15 @@ fn offers_follow_the_heartbeats_of_their_nodes_and_otherwise_need_few_blocks() {
 /// The operator reserves a container on its own node W1. Also returns the signature that ends the
 /// reservation.
 fn a_master_with_a_reservation() -> (Scenario, String) {
-    let mut master = a_master_with_money();
+    with_reservation(a_master_with_money(), 1, &OPERATOR)
+}
+
+/// The same for the customer with this number and secret key.
+fn with_reservation(
+    mut master: Scenario,
+    customer_tid: u64,
+    secret: &[u8; 32],
+) -> (Scenario, String) {
     let image = a_file(b"an image");
     master.receives(CLIENT_PEER, record_file(2, &image));
     does(
@@ -148,12 +158,12 @@ fn a_master_with_a_reservation() -> (Scenario, String) {
     let signature = |message: String| {
         ledger::action::text::hex(&ledger::action::signature(&OPERATOR, message.as_bytes()))
     };
-    let customer = signature(json.clone());
+    let customer = hex(&ledger::action::signature(secret, json.as_bytes()));
     does(
         &mut master,
         7,
         Kind::RegisterReservation,
-        json!({"json":json,"customer_tid":1,"customer_signature":customer}),
+        json!({"json":json,"customer_tid":customer_tid,"customer_signature":customer}),
     );
     assert!(
         master.core.state().services().next().is_none(),
@@ -166,6 +176,36 @@ fn a_master_with_a_reservation() -> (Scenario, String) {
         json!({"reservation_id":1,"tid":1,"signature":signature(format!("1{json}farmer1"))}),
     );
     (master, signature(format!("1{json}delete1")))
+}
+
+/// The secret key of an account that exists only in the ledger.
+const GUEST: [u8; 32] = [8; 32];
+
+/// The Unix user of a container that `customer` reserves while the first account is mapped to root.
+fn user_of_container(customer: &str, secret: &[u8; 32]) -> Option<u32> {
+    let mut master = a_master_with_money();
+    let to_root = AccessChange::SetUnixUser {
+        account: AccountId::First,
+        user: Some(NamedUser::root()),
+    };
+    master.receives(CLIENT_PEER, change_access(to_root));
+
+    let key = hex(&ledger::action::public_key(&GUEST));
+    let guest = json!({"account":"guest","pubkey":key});
+    does(&mut master, 2, Kind::RegisterAccount, guest);
+    let account = ledger_of(&master).view(&format!("accounts/{customer}"));
+    let tid = account.expect("it exists").body["tid"].as_u64();
+
+    let (master, _) = with_reservation(master, tid.expect("it has a number"), secret);
+    let state = master.core.state();
+    let service = state.services().next().expect("it has started");
+    state.owner_of(service).user_id
+}
+
+#[test]
+fn a_customer_without_a_login_does_not_get_the_user_of_the_first_account() {
+    assert_eq!(user_of_container("operator", &OPERATOR), Some(0));
+    assert_eq!(user_of_container("guest", &GUEST), Some(USER_ID_FIRST));
 }
 
 #[test]

@@ -127,6 +127,16 @@ impl State {
         Ok(changed)
     }
 
+    /// Gives a new job the allocated id of its account. The first account owns some jobs only in
+    /// place of the cluster, and their programs must not get its Unix user.
+    pub(super) fn keep_unmapped(&mut self, job: JobId) {
+        let owner = self.owner_of(&self.jobs[&job]);
+        if owner.user_name.is_some() {
+            let job = self.jobs.get_mut(&job).expect("it was just added");
+            job.pinned_owner = Some(Box::new(owner.unmapped()));
+        }
+    }
+
     fn revoke_key(
         &mut self,
         key: ClientKey,

@@ -126,6 +126,7 @@ impl State {
             ..JobPlacement::on(node)
         });
         self.checks.insert(id);
+        self.keep_unmapped(id);
 
         let owner = self.owner_of(&self.jobs[&id]);
         let frame = Cow::Owned(frame.clone());

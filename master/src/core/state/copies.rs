@@ -314,12 +314,14 @@ impl State {
         let owner = original.owner;
         let control = original.control;
         let open = original.open.clone();
+        let pinned_owner = original.pinned_owner.clone();
         let frame = original.frame_of_copy(copy, seller);
         let submit = submit_of(&frame).expect("the original was valid");
         self.add_job(&submit, owner);
 
         let known = self.jobs.get_mut(&copy).expect("it was just added");
         known.placement = Some(placement);
+        known.pinned_owner = pinned_owner;
         known.is_hidden = true;
         known.control = JobControl {
             is_held: false,

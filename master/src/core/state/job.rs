@@ -152,8 +152,7 @@ pub struct AcceptedJob {
     /// The latest failed run of a reserved container.
     #[bilrost(38)]
     pub(super) last_failure: Option<FailedRun>,
-    /// The Unix user with which it was accepted, if that of its account has changed while it was
-    /// live.
+    /// Its Unix user, if that is not, or no longer, the one of its account.
     #[bilrost(39)]
     pub(super) pinned_owner: Option<Box<JobOwner>>,
 }

@@ -182,8 +182,8 @@ impl State {
             .directory
             .of_ledger(container.customer)
             .unwrap_or(AccountId::First);
-        if !container.secrets.is_empty() && self.owner_of_secrets(container.customer) != Some(owner)
-        {
+        let is_owners = self.owner_of_secrets(container.customer) == Some(owner);
+        if !container.secrets.is_empty() && !is_owners {
             return Err(format!(
                 "'{}' is no longer an account of the cluster, so it has no secrets",
                 container.customer
@@ -195,6 +195,9 @@ impl State {
         let number = self.add_job(&submit, owner);
         let job = self.jobs.get_mut(&submit.job).expect("it was just added");
         job.placement = Some(JobPlacement::on(node));
+        if !is_owners {
+            self.keep_unmapped(submit.job);
+        }
 
         let owner = self.owner_of(&self.jobs[&submit.job]);
         let accepted = Cow::Owned(frame.clone());
