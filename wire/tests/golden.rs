@@ -1,6 +1,7 @@
 //! The exact bytes of the messages of the original protocol (the "seed"), and compatibility with
 //! older and newer peers.
 
+use wire::job::JobBody;
 use wire::record::InputCounts;
 use wire::{
     DecodeError, ErrorCode, FilePart, FileRequest, FileResponse, FixedPart, JobId, Kind, Message,
@@ -70,6 +71,32 @@ fn worker_request_begins_with_the_seeds_fields() {
         hex(&frame),
         format!("01{NODE}3900000000000000{JOB}020000000000000000000000000000002321")
     );
+}
+
+/// The bytes that the manual gives after `words`, for the uuid of its example.
+fn documented_uuid(words: &str) -> &'static str {
+    let manual = include_str!("../../doc/wire.md");
+    let (_, rule) = manual.split_once(words).expect("the manual has the rule");
+    let (_, rest) = rule.split_once("sent there as `").expect("an example");
+    &rest[..32]
+}
+
+#[test]
+fn a_request_with_uuids_as_the_manual_shows_them_names_its_job_and_its_input() {
+    let in_fixed_part = documented_uuid("In a fixed part, a uuid");
+    let in_body = documented_uuid("In a body, a uuid");
+    let lengths = "02000000000000000100000000000000";
+    let frame = format!("01{NODE}3900000000000000{in_fixed_part}{lengths}2321{in_body}");
+
+    let frame = parse_hex(&frame).unwrap();
+    let Ok(Message::WorkerRequest(request, body)) = Message::decode(&frame) else {
+        panic!("not a worker_request")
+    };
+    let body = JobBody::decode(body, request.program_length, request.num_input_files).unwrap();
+
+    let uuid = "01234567-89ab-cdef-0011-223344556677";
+    assert_eq!(request.job_uuid.to_string(), uuid);
+    assert_eq!(body.inputs, [uuid.parse::<wire::FileId>().unwrap()]);
 }
 
 #[test]
