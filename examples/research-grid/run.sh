@@ -50,6 +50,7 @@ by alice ledger protocol remove primes > /dev/null
 
 say 'Market: alice buys bob and carol for 0.001 ZIG a block, and compares their results. dave tests them first'
 for name in bob carol dave; do
+  by $name node withdraw $name-pc > /dev/null
   by $name ledger market register $name --price '0.001 ZIG' --max-length 100 --tester > /dev/null
 done
 by alice ledger market quote 60 --redundancy 2 --workers bob,carol

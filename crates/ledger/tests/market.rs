@@ -112,6 +112,17 @@ fn a_deal(world: &mut World) -> Bought {
     bought(&world.accept("alice", Kind::BuyContract, wanted.body()))
 }
 
+/// Lets alice buy 40 blocks from each of these sellers.
+fn buy_from(world: &mut World, workers: &[&str]) -> Bought {
+    let wanted = Wanted {
+        redundancy: workers.len() as u32,
+        value: 1_000,
+        workers,
+        ..PLAIN
+    };
+    bought(&world.accept("alice", Kind::BuyContract, wanted.body()))
+}
+
 fn attach(address: Address) -> Body {
     Body::default().raw(&address).raw(&[5; 16])
 }
@@ -361,6 +372,24 @@ fn a_seller_offers_any_number_of_workers_and_says_to_whom() {
         ),
         (360, node_of("bob/2"))
     );
+}
+
+#[test]
+fn a_registration_keeps_the_buyers_and_the_kind_of_work_of_an_offer() {
+    let mut world = World::with_money();
+    world.register("carol", 20);
+    world.offer("bob", json!({ "to": ["carol"], "app_type": "render" }));
+
+    world.accept("bob", Kind::RegisterMarketWorker, offer(3, 100, false));
+
+    let shown = world.ledger.view("market/workers/bob").unwrap().body;
+    assert_eq!(shown["price"], "0.0003 ZIG");
+    assert_eq!(shown["to"], json!(["carol"]));
+    assert_eq!(shown["app_type"], "render");
+    assert_eq!(buy_from(&mut world, &["bob"]).reason, "not_offered");
+
+    world.offer("bob", json!({}));
+    assert_eq!(buy_from(&mut world, &["bob"]).reason, "");
 }
 
 /// E-38: a result that comes after the end has no effect.

@@ -68,6 +68,15 @@ impl OfferTerms {
         }
     }
 
+    /// Keeps the restrictions of an offer that a registration replaces. It has no argument for the
+    /// buyers, and its kind of work is optional.
+    fn keep_restrictions(&mut self, known: &Offer) {
+        self.to.clone_from(&known.to);
+        if self.app_type.is_empty() {
+            self.app_type.clone_from(&known.app_type);
+        }
+    }
+
     /// `None` if the command makes no offer.
     fn of(command: &SignedCommand<'_>) -> Option<Result<Self>> {
         let is = |kind: Kind| command.kind == kind as u16;
@@ -124,8 +133,8 @@ impl Ledger {
         machine: Option<&OwnedWorker>,
     ) -> Result<u32> {
         let seller = command.account;
-        let terms = OfferTerms::of(command).expect("the command makes an offer")?;
-        let prices = terms.prices?;
+        let mut terms = OfferTerms::of(command).expect("the command makes an offer")?;
+        let prices = terms.prices.clone()?;
         ensure!(
             terms.max_length > 0,
             "length_invalid",
@@ -140,6 +149,12 @@ impl Ledger {
         .clone();
 
         let known = self.offer(machine.uuid);
+        if let Some(known) = known
+            && command.kind == Kind::RegisterMarketWorker as u16
+        {
+            terms.keep_restrictions(known);
+        }
+
         let index = known.map_or(self.market.registrations, |known| known.index);
         let offer = Offer {
             index,

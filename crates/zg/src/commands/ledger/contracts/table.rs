@@ -179,7 +179,7 @@ pub const GROUPS: [CommandGroup; 5] = [
         act("load-cold", Kind::LoadCold, "shard file content", "Load the records of a shard from a stored file"),
     ] },
     CommandGroup { name: "market", about: "Offer and buy the time of workers", commands: &[
-        act("register", Kind::RegisterMarketWorker, "name", "Offer a worker to everybody at a price per block, or change the offer"),
+        act("register", Kind::RegisterMarketWorker, "name", "Offer a worker at a price per block; an existing offer keeps its buyers"),
         act("price", Kind::ChangePrice, "price", "Change the price of an offer"),
         act("leave", Kind::UnregisterMarketWorker, "", "Withdraw an offer"),
         view("workers", List("market/workers", "account to min_length max_price app_type idle",
