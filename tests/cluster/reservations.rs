@@ -182,6 +182,31 @@ fn a_service_on_the_worker_of_another_account_has_an_address_and_says_why_it_fai
     assert!(balance(&dev, "eve").starts_with("9.9") && balance(&dev, "bob").starts_with("10.0"));
 }
 
+#[test]
+#[ignore = "needs root"]
+fn a_service_that_is_removed_before_its_seller_has_signed_costs_nothing() {
+    let dev = Dev::start(1);
+    let offer = "zg node offer worker1 --price '3.6 ZIG/cpu-hour' --sign-orders";
+    shell(&dev, &format!("add eve; {offer}")).expect_success();
+    an_image(dev.folder(), "page", "{}", &[]);
+
+    std::thread::scope(|scope| {
+        let run = "by eve service run --image ../page.tar --for 1h -- sleep 1000";
+        let waiting = scope.spawn(|| shell(&dev, run));
+        dev.wait_until("the order waits for its seller", || {
+            let listed = shell(&dev, "by eve service list").text();
+            listed.contains("unsigned")
+        });
+
+        shell(&dev, "by eve service remove 1").expect_success();
+        let ended = waiting.join().expect("it ends");
+        ended.expect_error(1, &["zg service remove 1", "did not start"]);
+    });
+
+    shell(&dev, "zg ledger reservation sign-farmer 1").expect_error(1, &["INVALID"]);
+    assert_eq!(balance(&dev, "eve"), "10.0000 ZIG");
+}
+
 /// Runs `examples/research-grid`, which itself checks the results of its jobs and that no money is
 /// lost.
 #[test]

@@ -836,6 +836,52 @@ fn only_the_owner_signs_for_a_node_and_can_always_end_its_lease() {
     );
 }
 
+/// The signature of account `tid` for a step of the first reservation, which is `JSON`.
+fn sign_first(tid: u8, purpose: &str) -> Body {
+    sign(1, tid.into(), &reservation_signature(tid, 1, JSON, purpose))
+}
+
+#[test]
+fn an_order_that_its_customer_or_its_seller_has_withdrawn_is_never_deployed() {
+    for party in [41, 43] {
+        for state in [NextAction::Create, NextAction::Sign, NextAction::Pay] {
+            let mut world = a_world();
+            if state == NextAction::Create {
+                let unsigned = reservation(JSON, 41);
+                world.accept(&account_of(41), Kind::RegisterReservation, unsigned);
+            } else {
+                world.reserve(JSON, 41);
+            }
+            if state == NextAction::Pay {
+                world.accept("alice", Kind::SignProvision, sign_first(42, "provision"));
+            }
+            assert_eq!(step(&world, 1), state);
+
+            world.accept("alice", Kind::SignDelete, sign_first(party, "delete"));
+
+            let late = world.submit("alice", Kind::SignFarmer, sign_first(43, "farmer"));
+            assert_eq!(late, Err("state_invalid"));
+            assert_eq!(step(&world, 1), NextAction::Invalid);
+            assert_eq!(workloads(&world), 0);
+        }
+    }
+}
+
+#[test]
+fn no_other_account_withdraws_an_order() {
+    let mut world = a_world();
+    world.reserve(JSON, 41);
+
+    let of_stranger = world.submit("alice", Kind::SignDelete, sign_first(40, "delete"));
+    assert_eq!(of_stranger, Err("state_invalid"));
+    let forged = sign(1, 41, &reservation_signature(40, 1, JSON, "delete"));
+    assert_eq!(
+        world.submit("alice", Kind::SignDelete, forged),
+        Err("signature_invalid")
+    );
+    assert_eq!(step(&world, 1), NextAction::Sign);
+}
+
 /// A reservation of containers on the node, each with this many CPUs.
 fn containers(cpus: &[u32]) -> String {
     let container = |(id, cpu): (usize, &u32)| {

@@ -1,7 +1,7 @@
 //! Reservations: workloads for specific nodes, signed by the customer, the signers and the farmers.
 //!
 //! An order holds neither capacity nor money until its last signature. Then both are checked, and
-//! its nodes are leased.
+//! its nodes are leased. Until then, its customer or one of its sellers can withdraw it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -501,7 +501,7 @@ impl Ledger {
         });
         match purpose {
             Purpose::Provision | Purpose::Farmer => self.check_complete(&signed)?,
-            Purpose::Delete => signed.is_withdrawn |= sellers.contains(&tid),
+            Purpose::Delete => signed.is_withdrawn |= signed.is_order() || sellers.contains(&tid),
         }
 
         *self.reservations.existing(id) = signed;
@@ -529,6 +529,14 @@ impl Ledger {
             expiration_provisioning,
             ..
         } = &reservation.data;
+
+        // The signers for a deletion protect workloads that run. Until then, either side may
+        // withdraw.
+        let is_party = tid == reservation.customer_tid || sellers.contains(&tid);
+        if purpose == Purpose::Delete && reservation.is_order() && is_party {
+            return Ok(());
+        }
+
         let (expiration, allowed, signers) = match purpose {
             Purpose::Provision => (
                 *expiration_provisioning,

@@ -88,7 +88,8 @@ pub struct Reservation {
     pub(crate) nodes: BTreeMap<String, ReservedNode>,
     /// Its end in seconds since 1970: `expiration_reservation`, unless it was extended.
     pub end: u64,
-    /// True if a seller has ended it, or if one of its parties was removed.
+    /// True if it was withdrawn before its last signature, if a seller has ended it, or if one of
+    /// its parties was removed.
     pub(crate) is_withdrawn: bool,
     /// Makes the uuids of its jobs unpredictable. It is set by the last signature.
     pub(crate) seed: Digest,
@@ -109,6 +110,14 @@ pub(crate) struct ReservedNode {
 }
 
 impl Reservation {
+    /// True while it waits for signatures.
+    pub(crate) fn is_order(&self) -> bool {
+        matches!(
+            self.next_action,
+            NextAction::Create | NextAction::Sign | NextAction::Pay
+        )
+    }
+
     /// True while nodes have to provide or delete the workloads.
     pub(crate) fn is_active(&self) -> bool {
         matches!(self.next_action, NextAction::Deploy | NextAction::Delete)

@@ -113,10 +113,11 @@ impl RunCommand {
             if state == "failing" || state == "ended" {
                 // Nobody should pay for a service that has never worked. It may have ended already.
                 let _ = stop(connection, id);
-                let message = format!(
-                    "service {id} did not start, and is ended: {}",
-                    plain(&service["message"])
-                );
+                let why = match plain(&service["message"]) {
+                    why if why.is_empty() => "its order was withdrawn, or has expired".into(),
+                    why => why,
+                };
+                let message = format!("service {id} did not start, and is ended: {why}");
                 return Err(Failure::new(ErrorCode::InvalidRequest, message).exit(1));
             }
 

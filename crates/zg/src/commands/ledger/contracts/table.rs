@@ -210,7 +210,7 @@ pub const GROUPS: [CommandGroup; 5] = [
         act("sign-customer", Kind::SignCustomer, "reservation_id", "Sign a reservation as its customer"),
         act("sign-provision", Kind::SignProvision, "reservation_id", "Approve the provisioning of a reservation"),
         act("sign-farmer", Kind::SignFarmer, "reservation_id", "Accept an order (run by the nodes' owner)"),
-        act("sign-delete", Kind::SignDelete, "reservation_id", "Approve ending a reservation early; its seller can always end it"),
+        act("sign-delete", Kind::SignDelete, "reservation_id", "Withdraw an unsigned order, or approve ending a reservation early"),
         act("extend", Kind::ExtendReservation, "reservation_id seconds", "Move the end of a reservation"),
         view("workloads", List("reservations/workloads", "node_id epoch",
             "workload_id type user >created >duration to_delete"),
