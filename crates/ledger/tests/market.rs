@@ -255,7 +255,7 @@ fn e4_e33_the_cheapest_workers_serve_and_are_paid_for_the_blocks_in_which_they_w
     let score = |who: &str| world.ledger.reputation(name(who)).score();
     assert_eq!(
         (score("bob"), score("carol"), score("nobody")),
-        (666, 666, 500)
+        (666, 333, 500)
     );
 }
 
@@ -336,6 +336,64 @@ fn a_lease_is_extended_at_its_price_and_either_side_ends_it() {
         (world.units("bob"), world.units("alice")),
         (300, before - 300)
     );
+}
+
+/// The score of bob after a lease in which his node is up for `up` blocks and then down for `down`,
+/// and which `ender` ends.
+fn score_after(up: u64, down: u64, ender: &str) -> u64 {
+    let mut world = World::with_money();
+    world.offer("bob", json!({}));
+    let wanted = Wanted {
+        redundancy: 1,
+        length: 2_000,
+        ..PLAIN
+    };
+    let deal = bought(&world.accept("alice", Kind::BuyContract, wanted.body()));
+
+    world.tick_with(&["bob"], up);
+    world.tick_until(up + down);
+    let address = Body::default().raw(&deal.address);
+    world.accept(ender, Kind::EndAgreement, address);
+    world.ledger.reputation(name("bob")).score()
+}
+
+#[test]
+fn a_worker_fails_if_it_is_down_for_more_than_a_tenth_of_its_blocks_or_a_minute() {
+    assert_eq!(score_after(3, 27, "alice"), 333);
+    assert_eq!(score_after(90, 10, "alice"), 666);
+    assert_eq!(score_after(89, 11, "alice"), 333);
+    assert_eq!(score_after(1_000, 60, "alice"), 666);
+    assert_eq!(score_after(1_000, 61, "alice"), 333);
+}
+
+#[test]
+fn a_client_cannot_turn_a_few_missed_blocks_into_a_failure() {
+    assert_eq!(score_after(0, 0, "alice"), 500);
+    assert_eq!(score_after(1, 5, "alice"), 500);
+}
+
+#[test]
+fn a_seller_who_ends_a_lease_earns_no_pass_and_escapes_no_failure() {
+    assert_eq!(score_after(30, 0, "bob"), 500);
+    assert_eq!(score_after(3, 27, "bob"), 333);
+}
+
+#[test]
+fn the_uptime_of_a_leased_node_falls_with_each_block_that_it_misses() {
+    let mut world = World::with_money();
+    world.offer("bob", json!({}));
+    buy_from(&mut world, &["bob"]);
+
+    for second in 1..=40 {
+        let now = NOW + second * 1_000_000;
+        if second <= 10 {
+            world.ledger.on_nodes_up(&[node_of("bob")], now);
+        }
+        world.ledger.tick(now);
+    }
+
+    let offer = world.ledger.offer(node_of("bob")).unwrap();
+    assert_eq!(world.ledger.uptime(offer), 250);
 }
 
 #[test]

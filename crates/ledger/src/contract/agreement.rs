@@ -1,8 +1,7 @@
-//! Agreements from their purchase to the settlement: acknowledgement, the end of leases, and
-//! reputation.
+//! Agreements after their purchase: acknowledgement, the end of leases, and the settlement.
 //!
-//! The masters run the client's job on the bought workers. What that job does changes neither pay
-//! nor reputation.
+//! The masters run the client's job on the bought workers. What that job does never changes pay.
+//! `reputation.rs` decides the verdicts on the workers.
 
 use super::leases::BLOCK_US;
 use crate::arguments::unpack;
@@ -200,8 +199,13 @@ impl Ledger {
         };
         self.close_lease(lease);
         emit!(self, "market.lease_ended", agreement = address, account);
+
+        let height = self.height();
+        let blocks = self.leases.all[&lease].held_us / BLOCK_US;
         let agreement = self.market.agreement(address);
         if let Some(worker) = agreement.worker(account) {
+            // Leaving is allowed, but it neither hides a failure nor earns a pass.
+            worker.has_passed = worker.verdict(blocks, height).filter(|passed| !passed);
             worker.has_left = true;
         }
         // The others can no longer be a majority for any chunk.
@@ -292,26 +296,22 @@ impl Ledger {
             self.close_lease(id);
         }
 
-        let has_expired = self.height() >= agreement.end;
+        let height = self.height();
         let mut verdicts = Vec::new();
         for worker in &mut agreement.workers {
             let blocks = self.leases.all[&worker.lease].held_us / BLOCK_US;
-            // A client who ends an agreement at once must not cost the worker its reputation.
-            let is_judged = !worker.is_no_show && (blocks > 0 || has_expired && !worker.has_left);
-            worker.has_passed = if worker.has_failed_check {
-                Some(false)
-            } else {
-                is_judged.then_some(blocks > 0)
-            };
+            if !worker.has_left || worker.has_failed_check {
+                worker.has_passed = worker.verdict(blocks, height);
+            }
             worker.has_left = true;
 
+            let reputation = self.market.reputation.entry(worker.account).or_default();
+            reputation.blocks_served += blocks;
             let Some(has_passed) = worker.has_passed else {
                 continue;
             };
-            let reputation = self.market.reputation.entry(worker.account).or_default();
             reputation.passed += u64::from(has_passed);
             reputation.failed += u64::from(!has_passed);
-            reputation.blocks_served += blocks;
             verdicts.push(format!(
                 "{} {}",
                 worker.account,

@@ -15,6 +15,7 @@ pub(crate) mod market;
 mod metering;
 mod offers;
 mod registry;
+mod reputation;
 mod reservations;
 mod retention;
 mod shards;

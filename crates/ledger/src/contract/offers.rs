@@ -3,6 +3,9 @@
 //! An offer is the only way in which a node comes to run the work of another account. Projects
 //! admit it (`admission.rs`), and agreements and reservations lease it (`leases.rs`).
 
+use std::collections::BTreeSet;
+
+use super::leases::BLOCK_US;
 use crate::arguments::{ArgumentReader, unpack};
 use crate::asset::AMOUNT_MAX;
 use crate::event::emit;
@@ -252,16 +255,22 @@ impl Ledger {
     /// Adds the length of the last block to the times of the offers. Blocks differ in length, so
     /// they are not counted.
     pub(crate) fn count_uptime(&mut self, length_us: u64) {
-        let oldest = self
-            .height()
-            .saturating_sub(self.market.rules.heartbeat_window);
-        for offer in self.market.offers.values_mut() {
+        let height = self.height();
+        let oldest = height.saturating_sub(self.market.rules.heartbeat_window);
+        // Once a lease has begun to count, the masters report its node in every block.
+        let counting = self.leases.open_ones().filter(|lease| lease.held_us > 0);
+        let leased: BTreeSet<NodeUuid> = counting.map(|lease| lease.node).collect();
+
+        for (node, offer) in &mut self.market.offers {
             offer.offered_us += length_us;
-            offer.up_us += if offer.last_heartbeat >= oldest {
-                length_us
-            } else {
-                0
-            };
+            if offer.last_heartbeat < oldest {
+                continue;
+            }
+
+            // The rest of a longer block is a pause of the masters.
+            let has_missed = leased.contains(node) && offer.last_heartbeat + 1 < height;
+            let down_us = if has_missed { BLOCK_US } else { 0 };
+            offer.up_us += length_us.saturating_sub(down_us);
         }
     }
 

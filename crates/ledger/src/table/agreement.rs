@@ -31,7 +31,7 @@ pub struct AgreementWorker {
     pub checks_passed: u64,
     /// True if it has failed a check that the testers passed.
     pub has_failed_check: bool,
-    /// Set when the agreement is settled, unless it was too short to tell.
+    /// The verdict, once its lease has ended. `None` if it counts for nothing.
     pub has_passed: Option<bool>,
 }
 
