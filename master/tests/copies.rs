@@ -237,6 +237,22 @@ fn the_majority_decides_and_a_differing_copy_stays_visible() {
 }
 
 #[test]
+fn a_copy_is_wrong_where_its_output_is_outvoted_but_not_where_it_fails() {
+    let (mut replica, copies) = three_copies(3);
+    replica.apply(&[failed(W1, copies[0], 1, &[a_run(0, &[exit(4)])]).frame()]);
+    reports(&mut replica, 1, &copies, 0, &[7, 8, 9]);
+    reports(&mut replica, 2, &copies, 0, &[7]);
+    assert!(replica.state.jobs[&copies[0]].has_differed);
+    assert_eq!(replica.state.jobs[&copies[0]].wrong_chunk, None);
+
+    let (mut replica, copies) = three_copies(3);
+    reports(&mut replica, 0, &copies, 0, &[7, 1, 1]);
+    reports(&mut replica, 1, &copies, 0, &[7, 8, 9]);
+    reports(&mut replica, 2, &copies, 1, &[8, 9]);
+    assert_eq!(replica.state.jobs[&copies[0]].wrong_chunk, Some(1));
+}
+
+#[test]
 fn a_chunk_without_a_majority_fails() {
     let (mut replica, copies) = three_copies(1);
     for (worker, output) in [(0, 7), (1, 8), (2, 9)] {

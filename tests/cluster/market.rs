@@ -245,6 +245,24 @@ fn a_program_that_differs_everywhere_costs_no_seller_anything() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_program_that_outvotes_one_copy_after_the_other_costs_no_seller_anything() {
+    let dev = Dev::start(1);
+    let _workers = open_market(&dev);
+
+    let bob = uuid_of(&dev, "bob-pc");
+    let carol = uuid_of(&dev, "carol-pc");
+    let program = format!(
+        "case $ZG_CHUNK.$ZG_NODE_ID in 1.{bob} | 2.{carol}) echo 4;; *) sleep 2; echo 5;; esac"
+    );
+    let agreement = buy_and_run(&dev, &SELLERS, "1-2", &program);
+
+    let explained = shell(&dev, "by alice explain last").text();
+    assert_eq!(explained.matches("was wrong").count(), 2, "{explained}");
+    assert_eq!(verdicts(&agreement), ["pass"; 3], "{agreement}");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_bought_job_sees_nothing_of_the_sellers_machine() {
     let dev = Dev::start(1);
     let _workers = open_market(&dev);
@@ -302,7 +320,15 @@ fn the_majority_of_three_copies_decides_and_the_differing_copy_is_kept() {
         "test $ZG_NODE_ID = {} && echo 4 || {{ sleep 1; echo 5; }}",
         uuid_of(&dev, "bob-pc")
     );
-    buy_and_run(&dev, &SELLERS, "1-4", &lie);
+    let agreement = buy_and_run(&dev, &SELLERS, "1-4", &lie);
+    assert_eq!(verdicts(&agreement), ["fail", "pass", "pass"]);
+    let explained = shell(&dev, "by alice explain last").text();
+    assert!(
+        explained.contains("the copy on bob-pc was wrong")
+            && explained.contains("in standard output"),
+        "{explained}"
+    );
+
     assert_eq!(logs(&dev), "5\n".repeat(4));
     let job = json_of(&dev, "alice", &["job", "info", "last"])["job"].clone();
     let [kept] = &job["kept_copies"].as_array().expect("a list")[..] else {
@@ -313,6 +339,7 @@ fn the_majority_of_three_copies_decides_and_the_differing_copy_is_kept() {
             .text()
             .contains('4')
     );
+    dev.zg(&["ledger", "audit"]).expect_success();
     dev.zg(&["submit", "--redundancy", "2", "--", "true"])
         .expect_error(2, &["2 different owners", "the maximum here is 1"]);
 

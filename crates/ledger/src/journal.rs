@@ -87,6 +87,9 @@ fn repeat(ledger: &mut Ledger, input: LedgerInput<'_>, epoch_us: u64) -> Applied
         LedgerInput::Offer(command, machine) => ledger.apply_on(&command, Some(&machine), epoch_us),
         LedgerInput::Checked(address, results) => ledger.end_check(address, &results, epoch_us),
         LedgerInput::AgreementEnded(address) => ledger.end_agreement(address, epoch_us),
+        LedgerInput::WrongOutput { job, owner, seller } => {
+            ledger.judge_wrong_output(job, owner, seller, epoch_us)
+        }
         LedgerInput::NodesSuspect(nodes) => ledger.suspend(&nodes, epoch_us),
         LedgerInput::ProjectOpened(name) => ledger.open_project(name, epoch_us),
         LedgerInput::WorkloadReported(at, state, message, data) => {

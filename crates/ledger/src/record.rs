@@ -53,6 +53,12 @@ pub enum LedgerInput<'a> {
     /// The masters switch to other rules. Has the encoded ledger before this input, without its
     /// private parts.
     RulesChanged(Cow<'a, [u8]>),
+    /// In a job of `owner` under an agreement, the other copies have outvoted that of `seller`.
+    WrongOutput {
+        job: [u8; 16],
+        owner: Name,
+        seller: Name,
+    },
 }
 
 /// A command that runs a task, as the journal has it. The journal is public, and the command line

@@ -1,6 +1,7 @@
 //! The market: ledger spec §4.
 
 use crate::support::*;
+use ledger::journal::{JournalRecord, Replay};
 use ledger::{Address, AgreementState, CheckResult, Kind, MarketRules};
 use serde_json::{Value, json};
 
@@ -394,6 +395,45 @@ fn the_uptime_of_a_leased_node_falls_with_each_block_that_it_misses() {
 
     let offer = world.ledger.offer(node_of("bob")).unwrap();
     assert_eq!(world.ledger.uptime(offer), 250);
+}
+
+/// Runs a job of `owner` on alice's agreement with all sellers, in which bob's output is wrong.
+/// Returns bob's verdict.
+fn run_with_wrong_output(world: &mut World, owner: &str) -> Value {
+    let deal = buy_from(world, &ALL);
+    world.accept("alice", Kind::AttachJob, attach(deal.address));
+    world.tick_with(&ALL, deal.end);
+
+    let mut replay = Replay {
+        ledger: Some(world.ledger.clone()),
+    };
+    let judged = world
+        .ledger
+        .judge_wrong_output([5; 16], name(owner), name("bob"), NOW);
+    let record = JournalRecord::decode(&mut &judged.record[..]).expect("a record");
+    assert_eq!(replay.take(record), Ok(()));
+
+    shown(world, deal.address)["workers"][0]["verdict"].clone()
+}
+
+#[test]
+fn wrong_outputs_cost_a_seller_every_pass_but_one_failure_for_each_client() {
+    let mut world = a_market();
+
+    assert_eq!(run_with_wrong_output(&mut world, "alice"), "fail");
+    assert_eq!(run_with_wrong_output(&mut world, "alice"), Value::Null);
+
+    let scores = ALL.map(|seller| world.ledger.reputation(name(seller)).score());
+    assert_eq!(scores, [333, 750, 750]);
+    assert_eq!(world.units("bob"), 2 * 40 * 3, "pay is for time");
+}
+
+#[test]
+fn a_seller_cannot_outvote_a_rival_with_a_job_of_her_own() {
+    let mut world = a_market();
+
+    assert_eq!(run_with_wrong_output(&mut world, "carol"), Value::Null);
+    assert_eq!(world.ledger.reputation(name("bob")).score(), 500);
 }
 
 #[test]

@@ -445,6 +445,9 @@ pub struct JobRecord {
     pub kept_copies: Vec<u64>,
     #[bilrost(31)]
     pub tags: crate::job::Tags,
+    /// For a kept copy: the index of the first chunk whose output the other copies have outvoted.
+    #[bilrost(32)]
+    pub wrong_chunk: Option<u32>,
 }
 
 /// A dependency of a job. It is displayed as `--after` takes it.
@@ -502,6 +505,7 @@ impl JobRecord {
             over_budget: None,
             kept_copies: Vec::new(),
             tags: crate::job::Tags::new(),
+            wrong_chunk: None,
         }
     }
 }

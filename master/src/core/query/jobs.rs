@@ -177,6 +177,7 @@ impl Core {
             over_budget: self.state.usage.obstacle(job).filter(|_| job.is_live()),
             kept_copies: job.kept_copies.clone(),
             tags: job.settings.tags.clone(),
+            wrong_chunk: job.wrong_chunk.filter(|_| !job.is_hidden),
         }
     }
 

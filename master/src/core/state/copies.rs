@@ -6,7 +6,7 @@
 //! majority it runs once more on a worker of a further owner, or else it fails. The outputs of
 //! copies are hidden until the job has ended, so that a worker cannot plagiarize another.
 //!
-//! Comparing protects results, not money: it changes neither pay nor reputation.
+//! Comparing never changes pay. Under an agreement, a wrong output costs its seller reputation.
 
 mod comparison;
 
@@ -391,6 +391,8 @@ impl State {
         copies: &BTreeSet<JobId>,
         applied: &mut AppliedEntry<'_>,
     ) {
+        self.report_wrong_sellers(job, copies, applied);
+
         for copy in copies {
             self.change(*copy, |copy| copy.is_hidden = false)
                 .expect("the copy exists");
@@ -407,6 +409,41 @@ impl State {
                     .push(number);
                 self.report_control(*copy, applied);
             }
+        }
+    }
+
+    /// Reports to the ledger the sellers whose copies had wrong outputs. The comparison is over.
+    fn report_wrong_sellers(
+        &mut self,
+        job: JobId,
+        copies: &BTreeSet<JobId>,
+        applied: &mut AppliedEntry<'_>,
+    ) {
+        let Some(ledger) = &mut self.ledger else {
+            return;
+        };
+        let original = &self.jobs[&job];
+        let copies = copies.iter().map(|copy| &self.jobs[copy]);
+
+        // A program that is not deterministic outvotes each copy sooner or later.
+        let agreeing = copies.clone().filter(|copy| !copy.has_differed).count();
+        if agreeing * 2 <= original.requested_copies as usize {
+            return;
+        }
+
+        let owner = if original.owner.is_first() {
+            ledger.cluster_account()
+        } else {
+            Name::of(original.owner)
+        };
+        let wrong = copies.filter(|copy| copy.wrong_chunk.is_some());
+        for seller in wrong.filter_map(AcceptedJob::seller) {
+            // The ledger revises a verdict, so the agreement is settled first.
+            let settled = Self::end_agreement_of(ledger, job, self.stamp);
+            applied.journal.extend(settled);
+
+            let judged = ledger.judge_wrong_output(job.0, owner, seller, self.stamp.0);
+            applied.journal.extend(judged.record);
         }
     }
 

@@ -155,6 +155,10 @@ pub struct AcceptedJob {
     /// Its Unix user, if that is not, or no longer, the one of its account.
     #[bilrost(39)]
     pub(super) pinned_owner: Option<Box<JobOwner>>,
+    /// If this job is a copy: the first chunk that succeeded here and in the majority, but with
+    /// different outputs.
+    #[bilrost(40)]
+    pub wrong_chunk: Option<u32>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
@@ -235,6 +239,7 @@ impl AcceptedJob {
             digests: RangeMap::default(),
             is_hidden: false,
             has_differed: false,
+            wrong_chunk: None,
             placement: None,
             reused: 0,
             project: None,

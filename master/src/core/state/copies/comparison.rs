@@ -45,6 +45,8 @@ struct Tally {
     verdicts: Vec<Verdict>,
     /// The copies that were outvoted.
     differing: BTreeSet<JobId>,
+    /// For each of those that claimed a success with a wrong output, the first such chunk.
+    wrong: BTreeMap<JobId, u32>,
     /// The chunks that have ended in all copies without a majority, with their votes.
     disputed: Vec<(u32, Vec<Vote>)>,
 }
@@ -55,8 +57,13 @@ impl Tally {
         for (chunk, votes) in chunks.ranges().flat_map(|range| votes_in(copies, range)) {
             let outputs: Vec<CopyOutput> = votes.iter().map(|vote| vote.output).collect();
             if let Some(right) = ledger::majority(&outputs, requested) {
-                let outvoted = votes.iter().filter(|vote| vote.output != *right);
-                tally.differing.extend(outvoted.map(|vote| vote.copy));
+                for vote in votes.iter().filter(|vote| vote.output != *right) {
+                    tally.differing.insert(vote.copy);
+                    // A failure on either side may be due to a slow or small machine.
+                    if vote.output.cause == Cause::None && right.cause == Cause::None {
+                        tally.wrong.entry(vote.copy).or_insert(chunk);
+                    }
+                }
                 if let Some(vote) = votes.iter().find(|vote| vote.output == *right) {
                     tally.verdicts.push(Verdict::Accepted(vote.accepted));
                 }
@@ -174,6 +181,7 @@ impl State {
         let Tally {
             mut verdicts,
             mut differing,
+            wrong,
             disputed,
         } = Tally::of(&copies, &chunks, requested);
 
@@ -210,6 +218,11 @@ impl State {
                     chunks.insert(ChunkRange::one(chunk));
                 }
             }
+        }
+
+        for (copy, chunk) in wrong {
+            let copy = self.jobs.get_mut(&copy).expect("the copy exists");
+            copy.wrong_chunk.get_or_insert(chunk);
         }
 
         let changes = (!verdicts.is_empty()).then(|| self.decide(original, &verdicts, differing));

@@ -1,4 +1,4 @@
-//! Finds what differs between the copies of a chunk that has no majority.
+//! Finds what differs between the copies of a job: wrong outputs, and chunks without a majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,55 +11,131 @@ use wire::{Cause, FileAddress, OutputStream};
 /// Number of a job's first chunks among which an example is looked for, at a time.
 const PAGE_CHUNKS: u32 = 1_000;
 
-/// Says in which files the kept copies of a job differ, for its first chunk without a majority.
-/// `None` if it has none.
+/// Describes how the kept copies of a job differ, in one line for each finding. `None` if it has
+/// no kept copies.
 pub fn of_job(connection: &mut Connection, job: &JobRecord) -> Result<Option<String>, Failure> {
-    if job.kept_copies.is_empty() || job.counts.failed == 0 {
+    // Its owner may have deleted a copy.
+    let numbers = job.kept_copies.iter();
+    let copies: Vec<JobRecord> = numbers
+        .filter_map(|number| connection.job(&number.to_string()).ok())
+        .collect();
+    if copies.is_empty() {
         return Ok(None);
     }
-    let Some(chunk) = first_disputed(connection, job)? else {
-        return Ok(None);
+
+    let disputed = first_disputed(connection, job)?;
+    let mut lines = Vec::new();
+    for copy in &copies {
+        if let Some(chunk) = copy.wrong_chunk {
+            lines.push(describe_wrong(connection, job, copy, chunk)?);
+        } else if disputed.is_none() {
+            lines.push(format!(
+                "a chunk of one copy ended differently than in the majority. Its outputs are in job {}",
+                copy.number
+            ));
+        }
+    }
+    if let Some(chunk) = disputed {
+        lines.push(describe_dispute(connection, job, &copies, chunk)?);
+    }
+    Ok(Some(lines.join("\n")))
+}
+
+/// Describes a chunk of a copy whose output the other copies have outvoted.
+fn describe_wrong(
+    connection: &mut Connection,
+    job: &JobRecord,
+    copy: &JobRecord,
+    chunk: u32,
+) -> Result<String, Failure> {
+    let wrong = ended_run(connection, copy, chunk)?;
+    let right = ended_run(connection, job, chunk)?;
+
+    let worker = match wrong.as_ref().and_then(|run| run.node) {
+        Some(id) => {
+            let known = connection.nodes()?.into_iter().find(|node| node.node == id);
+            known.map_or_else(|| id.to_string(), |node| printable(node.name.as_bytes()))
+        }
+        None => "an unknown worker".into(),
     };
 
+    let runs: Vec<ChunkRecord> = wrong.into_iter().chain(right).collect();
+    let what = differing_parts(connection, &runs)?.unwrap_or_else(|| "its output".into());
+
+    let chunk = job.array.number(chunk);
+    let number = copy.number;
+    Ok(format!(
+        "the copy on {worker} was wrong: chunk {chunk} differs from the majority in {what}. Its outputs are in job {number}"
+    ))
+}
+
+/// Describes a chunk that has no majority.
+fn describe_dispute(
+    connection: &mut Connection,
+    job: &JobRecord,
+    copies: &[JobRecord],
+    chunk: u32,
+) -> Result<String, Failure> {
     let mut numbers = Vec::new();
     let mut runs = Vec::new();
-    for number in &job.kept_copies {
-        // Its owner may have deleted the copy.
-        let Ok(copy) = connection.job(&number.to_string()) else {
-            continue;
-        };
-        if let Some(run) = connection
-            .chunks_from(copy.job, chunk, 1)?
-            .pop()
-            .filter(|run| run.result.is_some())
-        {
-            numbers.push(number.to_string());
-            runs.push(parts_of(connection, &run)?);
+    for copy in copies {
+        if let Some(run) = ended_run(connection, copy, chunk)? {
+            numbers.push(copy.number.to_string());
+            runs.push(run);
         }
     }
 
-    let names: BTreeSet<&String> = runs.iter().flat_map(BTreeMap::keys).collect();
-    let differs = |name: &&String| runs.iter().any(|run| run.get(*name) != runs[0].get(*name));
-    let names: Vec<&str> = names
-        .into_iter()
-        .filter(differs)
-        .map(String::as_str)
-        .take(5)
-        .collect();
-    let what = if names.is_empty() {
-        "too few copies have run it".into()
-    } else {
-        format!("they differ in {}", names.join(", "))
+    let what = match differing_parts(connection, &runs)? {
+        Some(names) => format!("they differ in {names}"),
+        None => "too few copies have run it".into(),
     };
 
     let chunk = job.array.number(chunk);
     let numbers = numbers.join(", ");
-    Ok(Some(format!(
+    Ok(format!(
         "the copies of chunk {chunk} have no majority: {what}. Their outputs are in jobs {numbers}"
-    )))
+    ))
+}
+
+/// The record of a chunk, if it has a result.
+fn ended_run(
+    connection: &mut Connection,
+    job: &JobRecord,
+    chunk: u32,
+) -> Result<Option<ChunkRecord>, Failure> {
+    let run = connection.chunks_from(job.job, chunk, 1)?.pop();
+    Ok(run.filter(|run| run.result.is_some()))
+}
+
+/// Names the first parts in which these runs differ. `None` if they are equal.
+fn differing_parts(
+    connection: &mut Connection,
+    runs: &[ChunkRecord],
+) -> Result<Option<String>, Failure> {
+    let mut parts = Vec::new();
+    for run in runs {
+        parts.push(parts_of(connection, run)?);
+    }
+
+    let names: BTreeSet<&String> = parts.iter().flat_map(BTreeMap::keys).collect();
+    let names: Vec<&str> = names
+        .into_iter()
+        .filter(|name| {
+            parts
+                .iter()
+                .any(|run| run.get(*name) != parts[0].get(*name))
+        })
+        .map(String::as_str)
+        .take(5)
+        .collect();
+    Ok((!names.is_empty()).then(|| names.join(", ")))
 }
 
 fn first_disputed(connection: &mut Connection, job: &JobRecord) -> Result<Option<u32>, Failure> {
+    if job.counts.failed == 0 {
+        return Ok(None);
+    }
+
     let is_disputed = |run: &&ChunkRecord| {
         run.result
             .is_some_and(|result| result.cause == Cause::Policy)
