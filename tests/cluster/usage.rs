@@ -174,6 +174,37 @@ fn an_admitted_worker_is_paid_for_what_it_held_whatever_the_program_does() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn a_buyer_whose_jobs_fail_on_a_sold_worker_ends_only_his_own_admission() {
+    let dev = Dev::start(1);
+    shell(&dev, "add ann; add mal; add bob").expect_success();
+    let _worker = worker_of(&dev, "bob");
+    let admit = "by bob node offer bob-pc
+        for who in ann mal; do
+            by $who project add of$who
+            by $who project fund of$who '5 ZIG' --pay '1 ZIG/cpu-hour'
+            by $who project admit of$who bob-pc
+        done";
+    shell(&dev, admit).expect_success();
+
+    let bob = dev.node("bob-pc")["id"].clone();
+    let smear = format!(
+        "by mal submit --project ofmal --array 1-12 --wait --shell '[ $ZG_NODE_ID != {bob} ] && sleep 0.3'"
+    );
+    dev.wait_until("the worker is suspect for mal", || {
+        shell(&dev, &smear);
+        let project = shell(&dev, "by mal project info ofmal").text();
+        project.contains("suspect")
+    });
+
+    let project = shell(&dev, "by ann project info ofann").text();
+    assert!(!project.contains("suspect"), "{project}");
+    assert_eq!(dev.node("bob-pc")["is_suspect"], false);
+    let run = "zg node drain worker1; by ann run --project ofann -- true; zg ledger audit";
+    shell(&dev, run).expect_success();
+}
+
+#[test]
 fn chunks_stop_and_wait_when_their_fund_runs_low() {
     let dev = Dev::with_gateway(1);
 

@@ -50,6 +50,7 @@ pub mod secret;
 pub mod segment;
 mod session;
 mod status;
+pub mod suspicion;
 mod table;
 mod tagged;
 mod text;

@@ -273,7 +273,7 @@ messages! {
         index: u64;
         workers_seen: u32;
         num_suspects: u32;
-    } body "`num_suspects` uuids of workers on which several jobs fail that succeed elsewhere."
+    } body "`num_suspects` uuids of workers on which several jobs fail that succeed elsewhere. Then the record `Suspicions`: the sold workers on which the jobs of one buyer do so."
 
     /// Answers heartbeats.
     17 LeaderHeartbeat "leader_heartbeat" from [Master] min 58 {

@@ -8,7 +8,7 @@ use crate::crypto::sha256;
 use crate::packed::pack;
 use crate::{
     Address, CheckResult, Digest, Genesis, Login, MeteredWork, Name, NodeUuid, OwnedWorker,
-    PublicKey, ResultState, StoredShard, TaskRunEnd, WorkloadId,
+    ProtocolKey, PublicKey, ResultState, StoredShard, TaskRunEnd, WorkloadId,
 };
 
 /// Anything that changes a ledger. All inputs come from the masters' log.
@@ -37,7 +37,7 @@ pub enum LedgerInput<'a> {
     Checked(Address, Vec<(NodeUuid, CheckResult)>),
     /// The job of an agreement has ended.
     AgreementEnded(Address),
-    /// Jobs fail on these nodes that succeed elsewhere.
+    /// Only in journals of 0.1.0, where it ended the admissions of these nodes by all protocols.
     NodesSuspect(Vec<NodeUuid>),
     /// The result of a reserved workload: its state, a message, and data in JSON.
     WorkloadReported(WorkloadId, ResultState, Cow<'a, str>, Cow<'a, str>),
@@ -59,6 +59,8 @@ pub enum LedgerInput<'a> {
         owner: Name,
         seller: Name,
     },
+    /// Jobs of this protocol fail on this node that succeed elsewhere.
+    NodeSuspect(ProtocolKey, NodeUuid),
 }
 
 /// A command that runs a task, as the journal has it. The journal is public, and the command line

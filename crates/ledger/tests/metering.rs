@@ -2,7 +2,9 @@
 
 use crate::support::*;
 use ledger::journal::{JournalRecord, Replay};
-use ledger::{ContributorRole, EventValue, Genesis, Kind, Ledger, LedgerEvent, MeteredWork};
+use ledger::{
+    ContributorRole, EventValue, Genesis, Kind, Ledger, LedgerEvent, MeteredWork, ProtocolKey,
+};
 use serde_json::json;
 
 /// The time of all work: an hour after bob's worker was admitted.
@@ -126,7 +128,11 @@ fn a_node_is_paid_for_at_most_its_admitted_cpus_on_the_clock_of_the_masters() {
     );
     world.accept("alice", Kind::RegisterWorker, admission("bob", 8));
     assert_eq!(claims(&mut world, 0, NOW + 110), 80);
-    world.ledger.suspend(&[node_of("bob")], NOW + 110);
+    let protocol = ProtocolKey {
+        owner: name("alice"),
+        researcher: name("alice"),
+    };
+    world.ledger.suspend(protocol, node_of("bob"), NOW + 110);
     assert!(
         world
             .ledger

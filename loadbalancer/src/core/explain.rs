@@ -73,11 +73,11 @@ impl LoadBalancer {
 
         let is_paused = |node: &NodeId| view.trials.paused_until(*node).is_some();
         let paused = view.trials.failing().filter(is_paused).filter_map(|node| {
-            let name = self.workers.get(&node)?.name.clone();
+            let worker = self.workers.get(&node)?;
             Some(PausedWorker {
-                name,
+                name: worker.name.clone(),
                 failures: view.trials.failures(node),
-                is_suspect: self.blames.is_suspect(node),
+                is_suspect: self.blames.is_suspect(node, view.buyer_on(&worker.kind)),
             })
         });
         let refusing = view

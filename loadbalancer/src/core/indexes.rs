@@ -220,18 +220,20 @@ impl LoadBalancer {
             self.indexes.stale_jobs.insert(job);
         }
 
+        let worker = self.workers.get(&node);
+        let buyer = worker.and_then(|worker| view.buyer_on(&worker.kind));
         if view.trials.failures(node) > failures {
             self.indexes
                 .pause_ends
                 .extend(view.trials.paused_until(node).map(|at| (at, node)));
             if view.trials.has_succeeded() {
                 self.blames
-                    .add(node, job, view.trials.failures(node), self.now);
+                    .add(node, buyer, job, view.trials.failures(node), self.now);
             }
         }
 
         if new.is_some_and(|new| new.has_succeeded) && !old.has_succeeded {
-            self.blames.on_success(node, job);
+            self.blames.on_success(node, buyer, job);
             self.on_job_succeeded(job);
         }
     }
@@ -244,8 +246,10 @@ impl LoadBalancer {
         };
         if view.trials.on_success() {
             for node in view.trials.failing() {
+                let worker = self.workers.get(&node);
+                let buyer = worker.and_then(|worker| view.buyer_on(&worker.kind));
                 self.blames
-                    .add(node, job, view.trials.failures(node), self.now);
+                    .add(node, buyer, job, view.trials.failures(node), self.now);
                 self.indexes
                     .pause_ends
                     .extend(view.trials.paused_until(node).map(|at| (at, node)));

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use wire::credit::ChunkNeed;
-use wire::job::{JobBody, JobControl, JobShape, WorkerKind};
+use wire::job::{JobBody, JobControl, JobPayment, JobShape, WorkerKind};
 use wire::owner::{JobOwner, UserRefusal};
 use wire::quota::Quotas;
 use wire::range_map::RangeMap;
@@ -127,8 +127,8 @@ pub struct JobView {
     pub control: JobControl,
     /// True if the nodes on which it is placed start no other job while it is live.
     pub is_exclusive: bool,
-    /// The project or researcher whose fund pays for it.
-    pub funded: Option<AccountId>,
+    /// The fund that pays for it.
+    pub payment: Option<JobPayment>,
     /// True for a reserved container, whose nodes keep resources free for it.
     pub is_service: bool,
     /// The time limit in the spec that workers have, in milliseconds; `None` = no limit.
@@ -161,6 +161,18 @@ pub struct JobView {
 }
 
 impl JobView {
+    /// The project or researcher whose fund pays for it.
+    pub fn funded(&self) -> Option<AccountId> {
+        self.payment.map(|payment| payment.researcher)
+    }
+
+    /// The fund that buys the time of a worker of this kind for the job. `None` if such a worker
+    /// serves the job's owner anyway.
+    pub fn buyer_on(&self, kind: &WorkerKind) -> Option<JobPayment> {
+        let is_sold = kind.account.is_some_and(|it| it != self.owner.account);
+        self.payment.filter(|_| is_sold)
+    }
+
     /// A new job from the `submit_job` in `frame`.
     pub fn new(
         number: u64,
@@ -196,7 +208,7 @@ impl JobView {
             shape: Rc::new(JobShape::of(&spec)),
             control: spec.control(),
             is_exclusive: false,
-            funded: spec.payment.map(|payment| payment.researcher),
+            payment: spec.payment,
             is_service: additions.service.is_some(),
             submitted_time_limit_ms: spec.limits.time_limit_ms,
             unheld: pending.clone(),

@@ -1,13 +1,14 @@
 //! Registration with the masters, and heartbeats to all of them.
 
+use wire::suspicion::{Suspicion, Suspicions};
 use wire::{
     FixedPart, Instant, LoadBalancerHeartbeat, MasterLink, NodeHello, NodeId, NodeNames,
-    NodeWelcome, PeerId, Role, Writer,
+    NodeWelcome, PeerId, Record, Role, Writer,
 };
 
 use super::{Action, CoreConfig, LoadBalancer, Timer};
 
-/// Maximum number of suspect workers in one heartbeat.
+/// Maximum number of suspect workers in one heartbeat, and of the suspicions of buyers.
 const SUSPECTS_MAX: usize = 1024;
 
 pub(super) fn link(config: &CoreConfig, now: Instant) -> MasterLink {
@@ -56,7 +57,17 @@ impl LoadBalancer {
     /// by then.
     pub(super) fn send_heartbeat(&mut self) {
         self.blames.expire(self.now);
-        let suspects: Vec<NodeId> = self.blames.suspects().take(SUSPECTS_MAX).collect();
+        let mut suspects: Vec<NodeId> = Vec::new();
+        let mut suspicions = Suspicions::default();
+        for (worker, buyer) in self.blames.suspects() {
+            match buyer {
+                Some(buyer) => suspicions.all.push(Suspicion { worker, buyer }),
+                None => suspects.push(worker),
+            }
+        }
+        suspects.truncate(SUSPECTS_MAX);
+        suspicions.all.truncate(SUSPECTS_MAX);
+
         let heartbeat = LoadBalancerHeartbeat {
             boot: self.config.boot,
             epoch: self.epoch().unwrap_or(0),
@@ -65,7 +76,10 @@ impl LoadBalancer {
             num_suspects: suspects.len() as u32,
             ..LoadBalancerHeartbeat::DEFAULT
         };
-        let frame = heartbeat.frame(self.config.node, &Writer::new().plain(&suspects[..]).bytes);
+        let mut body = Writer::new();
+        body.plain(&suspects[..]).raw(&suspicions.to_record());
+        let frame = heartbeat.frame(self.config.node, &body.bytes);
+
         let send = |to| Action::Send {
             to,
             frame: frame.clone(),

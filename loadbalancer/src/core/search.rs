@@ -168,7 +168,7 @@ impl LoadBalancer {
             self.log
                 .jobs
                 .get(job)
-                .is_some_and(|other| other.funded == view.funded)
+                .is_some_and(|other| other.funded() == view.funded())
         };
         let of_project = worker
             .load
@@ -443,7 +443,9 @@ impl LoadBalancer {
                 .filter(|vacancy| self.count_for(vacancy, view, job) > 0)?;
             let drawbacks = Drawbacks {
                 has_failed: view.has_next_failed_on(node) || view.trials.failures(node) > 0,
-                is_suspect: self.blames.is_suspect(node),
+                is_suspect: self
+                    .blames
+                    .is_suspect(node, view.buyer_on(&vacancy.worker.kind)),
                 wastes_gpus: view.shape.requirements.gpus_milli == 0
                     && vacancy.worker.kind.total.gpus_milli > 0,
             };

@@ -4,13 +4,15 @@
 //! chunk at a time, with a growing pause, until one succeeds. If the job has succeeded nowhere and
 //! runs only on workers in trouble, and these are three or all that have tried, the job itself is
 //! at fault and fails at full speed. A worker on which several jobs fail that succeed elsewhere is
-//! *suspect*.
+//! *suspect*. On a sold worker this counts for each buyer, because a buyer can write jobs that fail
+//! only there.
 //!
 //! Workers count the failures, and report them with the credit that they free. The log would show
 //! them too late.
 
 use std::collections::BTreeMap;
 
+use wire::job::JobPayment;
 use wire::{Duration, Instant, JobId, NodeId};
 
 use super::load::JobLoad;
@@ -27,7 +29,7 @@ const BLAME_OF_FAILURE: u32 = 2;
 const BLAME_MAX: u32 = 6;
 /// Time after which a failure no longer makes a worker suspect.
 const BLAME_AGE_MAX: Duration = Duration::from_secs(3_600);
-/// Number of jobs that are remembered per worker.
+/// Number of jobs that are remembered per worker and buyer.
 const BLAMES_MAX: usize = 16;
 
 /// How one job has fared on the workers that have ended a chunk of it.
@@ -143,9 +145,13 @@ impl Trials {
     }
 }
 
-/// For each worker, the jobs that have only failed there but succeed elsewhere.
+/// The fund that pays for jobs on a sold worker. `None` stands for all jobs that the worker serves
+/// without a sale.
+type Buyer = Option<JobPayment>;
+
+/// For each worker and buyer, the jobs that have only failed there but succeed elsewhere.
 #[derive(Debug, Default)]
-pub struct Blames(BTreeMap<NodeId, BTreeMap<JobId, Blame>>);
+pub struct Blames(BTreeMap<(NodeId, Buyer), BTreeMap<JobId, Blame>>);
 
 #[derive(Clone, Copy, Debug)]
 struct Blame {
@@ -154,13 +160,13 @@ struct Blame {
 }
 
 impl Blames {
-    pub fn add(&mut self, node: NodeId, job: JobId, failures: u32, now: Instant) {
+    pub fn add(&mut self, node: NodeId, buyer: Buyer, job: JobId, failures: u32, now: Instant) {
         let weight = if failures >= FAILURES_MAX {
             BLAME_OF_TROUBLE
         } else {
             BLAME_OF_FAILURE
         };
-        let jobs = self.0.entry(node).or_default();
+        let jobs = self.0.entry((node, buyer)).or_default();
         jobs.insert(job, Blame { weight, at: now });
         if jobs.len() > BLAMES_MAX {
             jobs.pop_first();
@@ -168,15 +174,15 @@ impl Blames {
     }
 
     /// Records the first success of a job on a worker.
-    pub fn on_success(&mut self, node: NodeId, job: JobId) {
-        if let Some(jobs) = self.0.get_mut(&node) {
+    pub fn on_success(&mut self, node: NodeId, buyer: Buyer, job: JobId) {
+        if let Some(jobs) = self.0.get_mut(&(node, buyer)) {
             jobs.retain(|other, blame| *other != job && blame.weight == BLAME_OF_TROUBLE);
         }
     }
 
     /// Forgets the failures on a worker that has restarted or left.
     pub fn forget(&mut self, node: NodeId) {
-        self.0.remove(&node);
+        self.0.retain(|(blamed, _), _| *blamed != node);
     }
 
     pub fn expire(&mut self, now: Instant) {
@@ -186,13 +192,14 @@ impl Blames {
         });
     }
 
-    pub fn is_suspect(&self, node: NodeId) -> bool {
+    pub fn is_suspect(&self, node: NodeId, buyer: Buyer) -> bool {
         self.0
-            .get(&node)
+            .get(&(node, buyer))
             .is_some_and(|jobs| jobs.values().map(|blame| blame.weight).sum::<u32>() >= BLAME_MAX)
     }
 
-    pub fn suspects(&self) -> impl Iterator<Item = NodeId> {
-        self.0.keys().copied().filter(|node| self.is_suspect(*node))
+    pub fn suspects(&self) -> impl Iterator<Item = (NodeId, Buyer)> {
+        let blamed = self.0.keys().copied();
+        blamed.filter(|(node, buyer)| self.is_suspect(*node, *buyer))
     }
 }

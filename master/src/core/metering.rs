@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::running::RunningChunk;
+use wire::suspicion::Suspicion;
 use wire::usage::BudgetRecord;
 use wire::{FixedPart, JobId, Kind, NodeId, PeerId, RequeueChunk, WallTime};
 
@@ -26,9 +27,8 @@ const PAID_FACTOR: u32 = 5;
 pub(super) struct DueReports {
     /// By job, worker and chunk.
     runs: BTreeMap<(JobId, NodeId, u32), RunProgress>,
-    /// The workers that were suspect at the last tick. One that is admitted again meanwhile stays
-    /// admitted.
-    suspects: BTreeSet<NodeId>,
+    /// The suspicions at the last tick. A worker that is admitted again meanwhile stays admitted.
+    suspicions: BTreeSet<Suspicion>,
 }
 
 impl Core {
@@ -140,17 +140,10 @@ impl Core {
             return;
         }
         let mut report = MeterReport::default();
-        if let Some((primary, ledger)) = self
-            .presence
-            .primary(&self.state.epoch)
-            .zip(self.state.ledger.as_ref())
-        {
-            let new = primary.suspects.difference(&self.due_reports.suspects);
-            report.suspects = new
-                .filter(|node| ledger.offer(node.0).is_some())
-                .copied()
-                .collect();
-            self.due_reports.suspects.clone_from(&primary.suspects);
+        if let Some(primary) = self.presence.primary(&self.state.epoch) {
+            let reported = &mut self.due_reports.suspicions;
+            report.suspicions = primary.suspicions.difference(reported).copied().collect();
+            reported.clone_from(&primary.suspicions);
         }
         report.runs = std::iter::from_fn(|| Some(self.due_reports.runs.pop_first()?.1))
             .take(REPORT_RUNS_MAX)

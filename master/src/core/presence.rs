@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::health::DiskState;
 use wire::record::{InputCounts, NodeInputs, RunLoad};
 use wire::running::RunningChunk;
+use wire::suspicion::{Suspicion, Suspicions};
 use wire::{
     BootNonce, ChunkRange, DecodeError, Duration, Instant, JobId, LoadBalancerHeartbeat, NodeId,
-    Reader, Role, WallTime, WorkerStatus,
+    Reader, Record, Role, WallTime, WorkerStatus,
 };
 
 use super::entry::RunningRange;
@@ -82,6 +83,8 @@ pub(super) struct BalancerView {
     pub workers_seen: u32,
     /// The workers on which several jobs fail that succeed elsewhere.
     pub suspects: BTreeSet<NodeId>,
+    /// The sold workers on which the jobs of one buyer do so.
+    pub suspicions: BTreeSet<Suspicion>,
 }
 
 impl Presence {
@@ -259,11 +262,13 @@ impl Presence {
     ) -> Result<bool, DecodeError> {
         let node = fixed.header.sender();
         let boot = fixed.boot;
-        let suspects = Reader::new(body)
+        let mut from = Reader::new(body);
+        let suspects = from
             .slice::<NodeId>(fixed.num_suspects as usize)?
             .iter()
             .copied()
             .collect();
+        let suspicions = Suspicions::from_record(from.rest())?;
 
         self.on_contact(state, node, boot, now);
         let is_registered = state
@@ -282,6 +287,7 @@ impl Presence {
                     index,
                     workers_seen,
                     suspects,
+                    suspicions: suspicions.all.into_iter().collect(),
                 },
             );
         }

@@ -541,7 +541,7 @@ impl Dependency {
 }
 
 /// Who pays for a job.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
 pub struct JobPayment {
     #[bilrost(1)]
     pub researcher: AccountId,

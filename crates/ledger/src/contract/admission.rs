@@ -220,33 +220,24 @@ impl Ledger {
         self.remove_contributor(ContributorRole::Worker, worker, researcher)
     }
 
-    /// Ends all admissions of nodes on which jobs fail that succeed elsewhere.
-    pub fn suspend(&mut self, nodes: &[NodeUuid], epoch_us: u64) -> Applied {
-        let now = self.epoch_us.max(epoch_us);
-        let mut suspended = Vec::new();
-        for (key, protocol) in &mut self.registry.protocols {
-            for node in nodes {
-                if let Some(admitted) = protocol
-                    .admitted
-                    .get_mut(node)
-                    .filter(|admitted| admitted.end.is_none())
-                {
-                    admitted.end = Some(Dismissal {
-                        reason: AdmissionEnd::Suspect,
-                        at_us: now,
-                    });
-                    suspended.push((admitted.seller, key.researcher));
-                }
-            }
-        }
-        if suspended.is_empty() {
+    /// Ends the admission of a node on which jobs of this protocol fail that succeed elsewhere.
+    /// Other protocols keep the node, because the failures may be the fault of these jobs.
+    pub fn suspend(&mut self, key: ProtocolKey, node: NodeUuid, epoch_us: u64) -> Applied {
+        let protocol = self.registry.protocols.get_mut(&key);
+        let admitted = protocol.and_then(|protocol| protocol.admitted.get_mut(&node));
+        let Some(admitted) = admitted.filter(|admitted| admitted.end.is_none()) else {
             return self.unchanged(Ok(()));
-        }
+        };
+
+        admitted.end = Some(Dismissal {
+            reason: AdmissionEnd::Suspect,
+            at_us: self.epoch_us.max(epoch_us),
+        });
+        let worker = admitted.seller;
+        let researcher = key.researcher;
 
         self.advance_time(epoch_us);
-        for (worker, researcher) in suspended {
-            emit!(self, "jobs.worker_suspended", worker, researcher);
-        }
-        self.finish(LedgerInput::NodesSuspect(nodes.to_vec()))
+        emit!(self, "jobs.worker_suspended", worker, researcher);
+        self.finish(LedgerInput::NodeSuspect(key, node))
     }
 }

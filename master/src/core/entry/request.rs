@@ -7,6 +7,7 @@ use wire::graph::GraphBody;
 use wire::job::{JobAdditions, JobBody, JobSpec};
 use wire::record::{AdmittedKey, ChunkItem, NodeRecord, Seal, StoredFile};
 use wire::run::Run;
+use wire::suspicion::Suspicion;
 use wire::{
     BootNonce, ChunkRange, ClientKey, DecodeError, DropFiles, FileId, Hash, JobId, Lost, NodeId,
     StatusState, WallTime,
@@ -137,9 +138,9 @@ pub struct ResultBatch {
 pub struct MeterReport {
     #[bilrost(1)]
     pub runs: Vec<RunProgress>,
-    /// Offered workers on which jobs have begun to fail that succeed elsewhere.
-    #[bilrost(tag(2), encoding(packed))]
-    pub suspects: Vec<NodeId>,
+    /// Sold workers that have become suspect for a buyer. Number 2 was a list without buyers.
+    #[bilrost(3)]
+    pub suspicions: Vec<Suspicion>,
 }
 
 /// A run that has not ended.

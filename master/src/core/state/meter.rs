@@ -409,13 +409,7 @@ impl State {
             self.charge(same[0].job, same[0].worker, sums, applied);
         }
 
-        if let Some(ledger) = self.ledger.as_mut().filter(|_| !report.suspects.is_empty()) {
-            let nodes: Vec<_> = report.suspects.iter().map(|node| node.0).collect();
-            applied
-                .journal
-                .extend(ledger.suspend(&nodes, self.stamp.0).record);
-            self.place_paid_jobs(applied);
-        }
+        self.suspend_admissions(&report.suspicions, applied);
     }
 
     /// Turns the times of runs into resources, pays for them, and adds them to the job and to the

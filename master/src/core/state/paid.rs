@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::{Name, ProtocolKey};
 use wire::event::LogEvent;
-use wire::job::{JobDemand, JobShape, JobSpec};
+use wire::job::{JobDemand, JobPayment, JobShape, JobSpec};
 use wire::resources::WHOLE;
+use wire::suspicion::Suspicion;
 use wire::usage::PAID_GRACE_MS_MAX;
 use wire::{JobId, NodeId, Role, WallTime};
 
@@ -22,26 +23,9 @@ impl State {
             return Ok(None);
         };
         let refused = |why: String| RequestOutcome::refused(format!("cannot fund this job: {why}"));
-        let ledger = self
-            .ledger
-            .as_ref()
-            .ok_or_else(|| refused("this cluster has no ledger".into()))?;
-
-        let mut owner = payment.protocol.map(Name::of);
-        if owner.is_none() && self.projects.get(payment.researcher).is_some() {
-            let missing = || {
-                refused(format!(
-                    "project {} has no fund. See: zg project fund",
-                    payment.researcher
-                ))
-            };
-            owner = Some(self.fund_owner(payment.researcher).ok_or_else(missing)?);
-        }
-
-        let researcher = Name::of(payment.researcher);
-        let found = ledger.protocol_for(owner, researcher);
-        let (owner, _) = found
-            .map_err(|why| refused(format!("{}. See: zg ledger protocol add", why.message)))?;
+        let protocol = self.paying_protocol(payment).map_err(refused)?;
+        let ProtocolKey { owner, researcher } = protocol;
+        let ledger = self.ledger.as_ref().expect("it has the protocol");
 
         if spec.limits.grace_ms > PAID_GRACE_MS_MAX {
             return Err(refused(format!(
@@ -57,6 +41,45 @@ impl State {
                 "{option} does not work on the workers of other accounts"
             ))),
             None => Ok(Some(owner)),
+        }
+    }
+
+    /// The protocol that a payment names, or the reason why there is none.
+    fn paying_protocol(&self, payment: JobPayment) -> Result<ProtocolKey, String> {
+        let ledger = self.ledger.as_ref().ok_or("this cluster has no ledger")?;
+
+        let project = payment.researcher;
+        let mut owner = payment.protocol.map(Name::of);
+        if owner.is_none() && self.projects.get(project).is_some() {
+            let missing = || format!("project {project} has no fund. See: zg project fund");
+            owner = Some(self.fund_owner(project).ok_or_else(missing)?);
+        }
+
+        let researcher = Name::of(payment.researcher);
+        let (owner, _) = ledger
+            .protocol_for(owner, researcher)
+            .map_err(|why| format!("{}. See: zg ledger protocol add", why.message))?;
+        Ok(ProtocolKey { owner, researcher })
+    }
+
+    /// Ends the admission of each suspect worker by the buyer whose jobs fail there.
+    pub(super) fn suspend_admissions(
+        &mut self,
+        suspicions: &[Suspicion],
+        applied: &mut AppliedEntry<'_>,
+    ) {
+        for suspicion in suspicions {
+            // The fund may have been removed meanwhile.
+            let Ok(protocol) = self.paying_protocol(suspicion.buyer) else {
+                continue;
+            };
+            let ledger = self.ledger.as_mut().expect("it has the protocol");
+            let suspended = ledger.suspend(protocol, suspicion.worker.0, self.stamp.0);
+            applied.journal.extend(suspended.record);
+        }
+
+        if !suspicions.is_empty() {
+            self.place_paid_jobs(applied);
         }
     }
 

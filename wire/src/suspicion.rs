@@ -1,0 +1,21 @@
+//! Sold workers that are suspect for one of their buyers.
+
+use crate::NodeId;
+use crate::job::JobPayment;
+
+/// A sold worker on which several jobs of one buyer fail that succeed elsewhere.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
+pub struct Suspicion {
+    #[bilrost(1)]
+    pub worker: NodeId,
+    /// The fund that pays for these jobs.
+    #[bilrost(2)]
+    pub buyer: JobPayment,
+}
+
+/// The end of a load balancer's heartbeat.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct Suspicions {
+    #[bilrost(1)]
+    pub all: Vec<Suspicion>,
+}
