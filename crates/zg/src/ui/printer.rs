@@ -111,12 +111,8 @@ impl<'a> Printer<'a> {
     }
 
     /// Prints the output of all chunks. Returns when all have ended.
-    pub fn print_all(&mut self) -> Result<(), ReadError> {
-        self.print_while(|_| true)
-    }
-
-    /// Like `print_all`, but calls `goes_on` every few seconds, and returns early if it returns
-    /// false.
+    ///
+    /// Calls `goes_on` every few seconds, and returns early if it returns false.
     pub fn print_while(
         &mut self,
         mut goes_on: impl FnMut(&mut Connection) -> bool,

@@ -13,6 +13,7 @@ use terminal::job::survive_restarts;
 use terminal::output::Output;
 use wire::{ErrorCode, JobId, JobState};
 
+use super::submit::agreement::{AgreementOption, OpenAgreement, check_served};
 use super::submit::attend::{self, Attendance, HEADING};
 use super::submit::command_line::JobCommandLine;
 use crate::help;
@@ -40,6 +41,8 @@ Examples:
 pub struct RunCommand {
     #[command(flatten)]
     job: JobCommandLine,
+    #[command(flatten)]
+    agreement: AgreementOption,
     // `--wait` and `--follow` are implied.
     #[command(flatten)]
     attendance: Attendance,
@@ -59,19 +62,29 @@ impl RunCommand {
         }
     }
 
-    fn run(self, context: &Context, defaults: Defaults) -> CommandResult {
+    fn run(mut self, context: &Context, defaults: Defaults) -> CommandResult {
         let mut connection = context.connect()?;
         let output = &context.output;
+
+        let agreement = self.agreement.open(&mut connection)?;
+        let job_defaults = if agreement.is_some() {
+            OpenAgreement::adapt(&mut self.job)
+        } else {
+            defaults
+        };
         let PreparedJobs {
             graph,
             tables,
             advice,
             imports,
-        } = self.job.prepare(&mut connection, defaults, output)?;
+        } = self.job.prepare(&mut connection, job_defaults, output)?;
         self.attendance.check_jobs(&graph)?;
 
         connection.catch_signals();
-        let submitted = connection.submit_graph(&graph)?;
+        let submitted = match &agreement {
+            Some(agreement) => agreement.submit(&mut connection, &graph)?,
+            None => connection.submit_graph(&graph)?,
+        };
         let number = submitted.number;
         let is_graph = graph.jobs.len() > 1;
         note_submitted(output, submitted, is_graph);
@@ -100,6 +113,7 @@ impl RunCommand {
             self.attendance.printing,
             number,
             &ids,
+            agreement.as_ref(),
         )?;
         let shows_summary =
             !is_graph && defaults == Defaults::Project && progress::is_shown(output);
@@ -165,6 +179,7 @@ pub fn run_request(context: &Context, mut request: JobRequest) -> CommandResult 
     };
     RunCommand {
         job,
+        agreement: AgreementOption::default(),
         attendance: Attendance::default(),
         ignore_failures: false,
     }
@@ -214,6 +229,7 @@ impl Printed {
 }
 
 /// Prints the output of the jobs of submission `number`, one after the other. Ctrl-C cancels `ids`.
+/// Fails if the `agreement` ends before its job.
 fn print_jobs(
     connection: &mut Connection,
     output: &Output,
@@ -221,16 +237,23 @@ fn print_jobs(
     options: PrintOptions,
     number: u64,
     ids: &[JobId],
+    agreement: Option<&OpenAgreement>,
 ) -> Result<Printed, Failure> {
     let exit_max = if jobs.len() > 1 { 1 } else { u8::MAX };
 
     let mut printed = Printed::default();
     for (job, draft, table) in jobs {
         let mut printer = Printer::new(connection, job, draft, table, output, options)?;
-        if let Err(error) = printer.print_all() {
+        let mut served = Ok(());
+        let outcome = printer.print_while(|connection| {
+            served = agreement.map_or(Ok(()), |open| check_served(connection, &open.address, job));
+            served.is_ok()
+        });
+        if let Err(error) = outcome {
             drop(printer);
             return Err(printer::stop(connection, error, number, ids));
         }
+        served?;
 
         printed.unfinished += u64::from(printer.unfinished);
         printed.chunk_count += u64::from(printer.chunk_count);

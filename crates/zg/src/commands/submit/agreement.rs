@@ -1,11 +1,14 @@
 //! `--agreement`: runs a job on the workers whose time was bought.
 
+use clap::Args;
 use client::report::Failure;
-use client::{ClientError, Connection, Submitted, escaped};
+use client::{ClientError, Connection, GraphDraft, JobDraft, Submitted, escaped};
 use ledger::Kind;
+use submit::draft::Defaults;
 use wire::record::JobRecord;
 use wire::{Duration, ErrorCode};
 
+use super::command_line::JobCommandLine;
 use crate::commands::ledger::contracts::parse_name;
 use crate::commands::ledger::contracts::signing_account::SigningAccount;
 use crate::ui::json_text::plain;
@@ -13,44 +16,89 @@ use crate::ui::json_text::plain;
 /// Interval at which a waiting client checks whether its agreement has ended.
 const SERVED_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns the account that bought an agreement. Fails if its key is not on this machine.
-pub fn client_of(connection: &mut Connection, agreement: &str) -> Result<SigningAccount, Failure> {
-    let found = connection
-        .view(&format!("market/agreements/{}", escaped(agreement)))?
-        .body;
-    if found["state"] == "SETTLED" {
-        let message = format!("agreement {agreement} has ended");
-        return Err(Failure::of_ledger("state_invalid", message)
-            .hint("To buy time again: zg ledger market buy"));
-    }
-    let name = parse_name(&plain(&found["client"]))?;
-    SigningAccount::open(connection, name)
+#[derive(Args, Default)]
+pub struct AgreementOption {
+    /// Run the job on the workers of an agreement; see `zg ledger market buy`
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        conflicts_with = "file",
+        help_heading = "Payment and verification"
+    )]
+    agreement: Option<String>,
 }
 
-/// Attaches a held job to an agreement, whose workers then run it.
-pub fn attach(
-    connection: &mut Connection,
-    client: &SigningAccount,
-    agreement: &str,
-    submitted: Submitted,
-) -> Result<(), Failure> {
-    let arguments = [
-        ("agreement", agreement.to_owned()),
-        ("job", submitted.job.to_string()),
-    ];
-    let arguments = arguments
-        .into_iter()
-        .map(|(name, value)| (name.to_owned(), value.into()))
-        .collect();
-    let attached = client
-        .act(connection, Kind::AttachJob, arguments)
-        .and_then(|reply| Ok(reply.outcome?));
-    attached.map(drop).map_err(|failure| {
-        let number = submitted.number;
-        failure.hint(format!(
-            "Job {number} is held. To run it without the agreement: zg job release {number}"
-        ))
-    })
+impl AgreementOption {
+    /// Looks up the agreement, if one is given. Fails if it has ended, or if the key of its client
+    /// is not on this machine.
+    pub fn open(self, connection: &mut Connection) -> Result<Option<OpenAgreement>, Failure> {
+        let Some(address) = self.agreement else {
+            return Ok(None);
+        };
+
+        let found = connection
+            .view(&format!("market/agreements/{}", escaped(&address)))?
+            .body;
+        if found["state"] == "SETTLED" {
+            let message = format!("agreement {address} has ended");
+            return Err(Failure::of_ledger("state_invalid", message)
+                .hint("To buy time again: zg ledger market buy"));
+        }
+
+        let name = parse_name(&plain(&found["client"]))?;
+        let client = SigningAccount::open(connection, name)?;
+        Ok(Some(OpenAgreement { address, client }))
+    }
+}
+
+/// An agreement that has not ended, with the account that bought it.
+pub struct OpenAgreement {
+    pub address: String,
+    client: SigningAccount,
+}
+
+impl OpenAgreement {
+    /// Holds a job until it is attached, and returns its defaults. Sellers can read what it takes
+    /// along, so that is only what it names.
+    pub fn adapt(job: &mut JobCommandLine) -> Defaults {
+        job.request.hold = true;
+        Defaults::Nothing
+    }
+
+    /// Submits a held job and attaches it to the agreement, whose workers then run it.
+    pub fn submit(
+        &self,
+        connection: &mut Connection,
+        graph: &GraphDraft,
+    ) -> Result<Submitted, Failure> {
+        let is_unpaid_only = |job: &JobDraft| {
+            job.spec.cache.is_some() || !job.spec.project.object_columns.is_empty()
+        };
+        if graph.jobs.iter().any(is_unpaid_only) {
+            return Err(Failure::usage(
+                "a job with --agreement cannot use --cache, or --each-file with a URL",
+            ));
+        }
+
+        let submitted = connection.submit_graph(graph)?;
+        self.attach(connection, submitted).map_err(|failure| {
+            let number = submitted.number;
+            failure.hint(format!(
+                "Job {number} is held. To run it without the agreement: zg job release {number}"
+            ))
+        })?;
+        Ok(submitted)
+    }
+
+    fn attach(&self, connection: &mut Connection, submitted: Submitted) -> Result<(), Failure> {
+        let mut arguments = serde_json::Map::new();
+        arguments.insert("agreement".into(), self.address.as_str().into());
+        arguments.insert("job".into(), submitted.job.to_string().into());
+
+        let reply = self.client.act(connection, Kind::AttachJob, arguments)?;
+        reply.outcome?;
+        Ok(())
+    }
 }
 
 /// Waits until a job that runs on an agreement has ended. Fails if the agreement ends first.

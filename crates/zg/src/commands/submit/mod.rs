@@ -1,17 +1,16 @@
 //! `zg submit`: submits a job or a graph, and follows it if asked to.
 
-mod agreement;
+pub mod agreement;
 pub mod attend;
 pub mod command_line;
 
 use clap::Args;
-use client::JobDraft;
 use client::report::Failure;
 use submit::draft::{self, Defaults};
 use terminal::context::{CommandResult, Context};
 
 use crate::help;
-use agreement::{attach, client_of};
+use agreement::{AgreementOption, OpenAgreement};
 use attend::Attendance;
 use command_line::JobCommandLine;
 
@@ -28,14 +27,8 @@ Examples:
 pub struct SubmitCommand {
     #[command(flatten)]
     pub job: JobCommandLine,
-    /// Run the job on the workers of an agreement; see `zg ledger market buy`
-    #[arg(
-        long,
-        value_name = "ADDRESS",
-        conflicts_with = "file",
-        help_heading = "Payment and verification"
-    )]
-    agreement: Option<String>,
+    #[command(flatten)]
+    agreement: AgreementOption,
     /// Store the job's files and print its definition, for --file or the REST API; submit nothing
     #[arg(long, conflicts_with_all = ["agreement", "resume", "dry_run", "wait", "follow", "get", "put"])]
     #[arg(help_heading = "Command and environment")]
@@ -53,13 +46,9 @@ impl SubmitCommand {
         }
 
         let mut connection = context.connect()?;
-        let agreement = self.agreement.as_deref();
-        let client = agreement
-            .map(|agreement| client_of(&mut connection, agreement))
-            .transpose()?;
-        self.job.request.hold |= client.is_some();
-        let defaults = if client.is_some() {
-            Defaults::Nothing
+        let agreement = self.agreement.open(&mut connection)?;
+        let defaults = if agreement.is_some() {
+            OpenAgreement::adapt(&mut self.job)
         } else {
             Defaults::Project
         };
@@ -87,25 +76,16 @@ impl SubmitCommand {
         }
 
         self.attendance.check_jobs(&prepared.graph)?;
-        let is_unpaid_only = |job: &JobDraft| {
-            job.spec.cache.is_some() || !job.spec.project.object_columns.is_empty()
+        let submitted = match &agreement {
+            Some(agreement) => agreement.submit(&mut connection, &prepared.graph)?,
+            None => connection.submit_graph(&prepared.graph)?,
         };
-        if agreement.is_some() && prepared.graph.jobs.iter().any(is_unpaid_only) {
-            return Err(Failure::usage(
-                "a job with --agreement cannot use --cache, or --each-file with a URL",
-            ));
-        }
-
-        let submitted = connection.submit_graph(&prepared.graph)?;
-        if let Some((client, agreement)) = client.zip(agreement) {
-            attach(&mut connection, &client, agreement, submitted)?;
-        }
         self.attendance.attend(
             &mut connection,
             &context.output,
             submitted,
             prepared,
-            agreement,
+            agreement.as_ref().map(|open| open.address.as_str()),
         )
     }
 }
