@@ -227,10 +227,17 @@ fn of_rejection(code: &str) -> (u8, &'static str) {
     match code {
         "account_unknown" => (
             3,
-            "See: zg ledger account list; or create it: zg ledger account add NAME",
+            "See: zg ledger account list. To create it: zg user add NAME, or zg project add NAME",
         ),
         "customer_unknown" | "signer_unknown" => (3, "See: zg ledger account list"),
-        "token_unknown" => (3, "Create it: zg ledger account create-token"),
+        "token_unknown" => (
+            3,
+            "An operator makes ZIG with: zg ledger account issue NAME '100 ZIG'. Other tokens need create-token first",
+        ),
+        "not_offered" => (
+            1,
+            "See: zg ledger market workers. The seller names the buyers with: zg node offer --to",
+        ),
         "grant_unknown" => (3, "See: zg ledger account grants"),
         "protocol_unknown" => (3, "See: zg ledger protocol list"),
         "not_registered" => (

@@ -137,7 +137,7 @@ impl Ledger {
             token,
             "token_unknown",
             "'{contract}' has no token {}",
-            quantity.symbol
+            quantity.symbol.letters()
         );
         ensure!(
             token.issuer == sender,

@@ -61,7 +61,12 @@ impl Tokens {
     /// Finds a token by its code. Fails if the precision differs.
     pub(crate) fn find(&self, contract: Name, symbol: Symbol) -> Result<&Token> {
         let token = self.by_key.get(&TokenKey::new(contract, symbol));
-        let token = require!(token, "token_unknown", "'{contract}' has no token {symbol}");
+        let token = require!(
+            token,
+            "token_unknown",
+            "'{contract}' has no token {}",
+            symbol.letters()
+        );
         let decimals = token.symbol.precision();
         let example = Asset {
             amount: 10_i64.pow(decimals as u32),

@@ -13,7 +13,7 @@ use std::marker::PhantomData;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Command, FromArgMatches, Subcommand};
 use client::report::Failure;
-use client::{Cluster, escaped, key};
+use client::{Cluster, Connection, escaped, key};
 use launch::layout::OPERATOR;
 use ledger::{Kind, Name, Reply, action};
 use serde_json::{Map, Value, json};
@@ -231,9 +231,13 @@ fn act(context: &Context, kind: Kind, name: Name, arguments: Map<String, Value>)
     let value = json!({
         "ok": true, "height": height, "epoch": epoch, "seq": seq, "replayed": is_replayed, "result": result,
     });
-    context.output.object(value, || match &result {
-        result if *result == json!({}) => "done".into(),
-        result => json_text::lines(result),
+    context.output.object(value, || match kind {
+        // The offer is made, even if it cannot be read back.
+        Kind::OfferNode | Kind::RegisterMarketWorker => {
+            describe_offer(&mut connection, name, &result["index"]).unwrap_or_else(|| "done".into())
+        }
+        _ if result == json!({}) => "done".into(),
+        _ => json_text::lines(&result),
     });
 
     if kind == Kind::BuyContract && !is_refused {
@@ -247,6 +251,24 @@ fn act(context: &Context, kind: Kind, name: Name, arguments: Map<String, Value>)
         ));
     }
     Ok(is_refused.into())
+}
+
+/// Says whom the seller's offer with this index serves, and at which price.
+fn describe_offer(connection: &mut Connection, seller: Name, index: &Value) -> Option<String> {
+    let path = format!("market/workers?account={seller}");
+    let offers = connection.view_all(&path).ok()?;
+    let offer = offers.iter().find(|offer| offer["index"] == *index)?;
+
+    let buyers: Vec<String> = offer["to"].as_array()?.iter().map(plain).collect();
+    let buyers = if buyers.is_empty() {
+        "everybody".into()
+    } else {
+        buyers.join(", ")
+    };
+
+    let node = plain(&offer["node"]);
+    let price = plain(&offer["cpu_price"]);
+    Some(format!("{node} is offered to {buyers} for {price}"))
 }
 
 fn show(context: &Context, path: &str, arguments: &Map<String, Value>) -> CommandResult {
