@@ -1,7 +1,8 @@
-"""Runs the commands of doc/tutorial.md, and compares their output with the page.
+"""Runs the commands of a page such as doc/tutorial.md, and compares their output with the page.
 
 In a `console` block, a line that begins with `$ ` is a command, and those after it are its standard
-output and error. `…` stands for any text, and a run of spaces for any other.
+output and error. `…` stands for any text, and a run of spaces for any other. On a page with several
+people, the prompt has a name, as in `ann$ `.
 """
 
 import re
@@ -12,6 +13,8 @@ from .software import REPOSITORY
 
 
 class Step(NamedTuple):
+    # The name in the prompt; may be empty.
+    person: str
     command: str
     output: str
 
@@ -23,7 +26,7 @@ class Step(NamedTuple):
         printed = re.sub(r"^(job \d+ is waiting:|zg: +\d+ %) .*\n", "", printed, flags=re.M)
         pattern = ".*".join(map(re.escape, re.split(r"\n?…\n?", plain(self.output))))
         assert re.fullmatch(pattern, plain(printed), re.S), (
-            f"$ {self.command}\n{printed}\nbut the tutorial shows:\n{self.output}"
+            f"$ {self.command}\n{printed}\nbut the page shows:\n{self.output}"
         )
 
 
@@ -31,11 +34,12 @@ def plain(text):
     return "\n".join(" ".join(line.split()) for line in text.strip().splitlines())
 
 
-def steps():
-    page = (REPOSITORY / "doc/tutorial.md").read_text()
+def steps(name="tutorial"):
+    page = (REPOSITORY / f"doc/{name}.md").read_text()
     for block in re.findall(r"^```console\n(.*?)^```", page, re.M | re.S):
-        for step in re.split(r"^\$ ", block, flags=re.M)[1:]:
-            yield Step(*re.match(r"(.*<<'END'\n(?:.*\n)*?END|.*)\n((?s:.*))", step).groups())
+        for step in re.split(r"^(?=\w*\$ )", block, flags=re.M)[1:]:
+            parts = re.match(r"(\w*)\$ (.*<<'END'\n(?:.*\n)*?END|.*)\n((?s:.*))", step)
+            yield Step(*parts.groups())
 
 
 def copy_project(reader):
