@@ -153,6 +153,46 @@ def test_results_from_the_worker_of_another_account_are_not_unpickled(programs):
             ann.ok(f"cd work; python a.py {node} && rm unpickled")
 
 
+# Runs the check that comes before the results of a chunk are unpickled.
+CHECKER = """import sys
+from ziggurat import Client, trust
+job = Client().job(int(sys.argv[1]))
+trust.check_worker(job, next(job.chunks())["node"])
+"""
+
+
+def test_a_worker_that_has_left_is_trusted_only_if_no_seller_could_run_the_job(programs):
+    with Machine("left", programs) as machine:
+        dev = DevCluster(machine, "--workers 1 --cpus 1")
+        ann, bob = (
+            dev.login(name, machine.shell(name, kind=Person, XDG_RUNTIME_DIR=str(machine.folder)))
+            for name in ("ann", "bob")
+        )
+        workers = []
+        for name, person in [("ann", ann), ("bob", bob)]:
+            person.ok("zg invite worker")
+            join = f"zg join worker.invitation --name {name}-pc --dir pc"
+            workers.append(person.start(name, join, "ready:"))
+            dev.operator.ok(f"zg ledger account issue {name} '10 ZIG'")
+        until("they are up", lambda: len(dev.operator.nodes("worker")) == 3)
+
+        own = ann.ok("zg -q submit --node ann-pc --wait -- true").strip()
+        bought = ann.ok("zg -q submit --hold -- true").strip()
+        bob.ok("zg ledger market register bob --max-length 100 --price '0.0003 ZIG'")
+        buy = "zg --json ledger market buy 90 '0.2 ZIG' --workers bob --redundancy 1"
+        agreement = json.loads(ann.ok(buy))["result"]["address"]
+        ann.ok(f"zg ledger market attach {agreement} {bought} && zg wait {bought}")
+
+        for worker in workers:
+            worker.terminate()
+        until("they have left", lambda: "-pc" not in ann.ok("zg node list"))
+
+        ann.activate(make_venv(machine.folder / "venv"))
+        ann.write({"check.py": CHECKER})
+        ann.ok(f"python check.py {own}")
+        ann.fails(f"python check.py {bought}", "which has left", "They are not unpickled")
+
+
 def test_zg_dev_is_found_without_a_login(dev):
     machine = dev.operator.machine
     owner = machine.shell(

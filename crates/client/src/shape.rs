@@ -78,6 +78,7 @@ pub fn job(job: &JobRecord) -> JobJson {
         graph: job.graph,
         kept_copies: job.kept_copies.clone(),
         jobs: job.num_jobs,
+        ran_on_own_workers: job.ran_on_own_workers,
         protocol: job.payer.map(|payer| payer.to_string()),
         project: job.project.map(|project| project.to_string()),
         usage: usage(&job.used),

@@ -28,10 +28,11 @@ from .dispatcher import Dispatcher
 from .project import Project
 from .wave import ProcessSettings
 
-# The options of `zg submit` that an executor sets itself, or that have no meaning for calls.
+# The options of `zg submit` that an executor sets itself, or that have no meaning for calls. With
+# `cache`, a trusted worker could pass on a result that the worker of another account has made.
 _RESERVED = """array command shell program program_file noop entries param table
     each_line each_file each_row replace jobs output keep stdout stderr max_fails retry_on
-    retry_wait signal idempotency_key redundancy""".split()
+    retry_wait signal idempotency_key redundancy cache""".split()
 _UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
 
 # The dispatchers that may have work.

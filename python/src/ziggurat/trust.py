@@ -23,8 +23,9 @@ def check_worker(job: Job, node_id: Optional[str]) -> None:
 
     info = job.info()
     if node is None:
-        # The workers of an allocator leave all the time. Unpaid jobs stay off those of others.
-        if info["protocol"] is None:
+        # The workers of an allocator leave all the time, so the job has to answer for them. A
+        # cluster of release 0.1 does not report this, and counts as a no.
+        if info.get("ran_on_own_workers"):
             return
         source = f"worker {node_id}, which has left and may have belonged to another account"
     elif node["account"] == (info["owner"] or _OPERATOR):
@@ -45,5 +46,5 @@ def _find_node(job: Job, node_id: Optional[str]) -> Optional[dict[str, Any]]:
         if error.status == 404:
             return None
         raise
-    # The gateway also finds nodes by their names, which their owners choose.
+    # If no node has this UUID, the gateway tries it as a name.
     return node if node["id"] == node_id else None

@@ -448,6 +448,9 @@ pub struct JobRecord {
     /// For a kept copy: the index of the first chunk whose output the other copies have outvoted.
     #[bilrost(32)]
     pub wrong_chunk: Option<u32>,
+    /// True if it is certain that only workers of the cluster and of its owner have run it so far.
+    #[bilrost(33)]
+    pub ran_on_own_workers: bool,
 }
 
 /// A dependency of a job. It is displayed as `--after` takes it.
@@ -506,6 +509,7 @@ impl JobRecord {
             kept_copies: Vec::new(),
             tags: crate::job::Tags::new(),
             wrong_chunk: None,
+            ran_on_own_workers: false,
         }
     }
 }

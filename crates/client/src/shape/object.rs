@@ -80,6 +80,8 @@ pub struct JobJson {
     pub kept_copies: Vec<u64>,
     /// For a graph, the number of its jobs
     pub jobs: Option<u64>,
+    /// True if it is certain that only workers of the cluster and of its owner have run it so far
+    pub ran_on_own_workers: bool,
     /// Owner of the research protocol that pays
     pub protocol: Option<String>,
     /// The project that it is charged to

@@ -178,6 +178,7 @@ impl Core {
             kept_copies: job.kept_copies.clone(),
             tags: job.settings.tags.clone(),
             wrong_chunk: job.wrong_chunk.filter(|_| !job.is_hidden),
+            ran_on_own_workers: job.ran_on_own_workers(),
         }
     }
 

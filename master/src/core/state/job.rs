@@ -257,6 +257,13 @@ impl AcceptedJob {
             || self.shared_with.contains(&Audience::Everybody)
     }
 
+    /// True if only workers of the cluster and of its owner can have run the job so far. Others get
+    /// it through a fund, through the copies of an agreement, or by being named in its placement.
+    /// Each of these leaves a mark that outlasts the worker.
+    pub fn ran_on_own_workers(&self) -> bool {
+        self.payer.is_none() && self.requested_copies == 0 && self.placement.is_none()
+    }
+
     /// The protocol that pays for the job.
     pub fn protocol(&self) -> Option<ProtocolKey> {
         Some(ProtocolKey {
