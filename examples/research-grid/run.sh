@@ -38,15 +38,15 @@ say 'Project: alice pays 360 ZIG for an hour of a CPU, which is 0.1 ZIG for a se
 by alice project add primes > /dev/null
 by alice project fund primes '900 ZIG' --pay '360 ZIG/cpu-hour' > /dev/null
 for name in bob carol dave; do
-  by $name node offer $name-pc --to primes --price '100 ZIG/cpu-hour' > /dev/null
-  by alice project admit primes $name-pc --cpus 1 > /dev/null
+  by $name node offer $name-pc --to alice/primes --price '100 ZIG/cpu-hour' > /dev/null
+  by alice project admit primes $name/$name-pc --cpus 1 > /dev/null
 done
 by alice --quiet submit --project primes --array 0-19 --wait -- sh -c "$primes" > /dev/null
 expect 'primes below a million' "$(found)" 78498
 echo "The job has found $(found) primes below 1,000,000."
 by alice usage --by node
 by alice ledger account history
-by alice ledger protocol remove primes > /dev/null
+by alice ledger protocol remove alice/primes > /dev/null
 
 say 'Market: alice buys bob and carol for 0.001 ZIG a block, and compares their results. dave tests them first'
 for name in bob carol dave; do
@@ -69,7 +69,7 @@ echo '{"os":"linux","config":{},"rootfs":{"diff_ids":["sha256:'$layer'"]}}' > co
 echo '[{"Config":"config.json","Layers":["layer.tar"]}]' > manifest.json
 tar -cf page.tar config.json layer.tar manifest.json
 by bob node offer bob-pc --price '36 ZIG/cpu-hour' > /dev/null
-address=$(by alice service run --image page.tar --port 80 --for 1h --node bob-pc -- /bin/busybox httpd -f -h /page)
+address=$(by alice service run --image page.tar --port 80 --for 1h --node bob/bob-pc -- /bin/busybox httpd -f -h /page)
 echo "http://$address says: $(busybox wget -qO - "http://$address")"
 sleep 3
 by alice service stop "$(by alice service list | awk '$2 == "running" { print $1 }')"

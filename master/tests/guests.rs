@@ -235,7 +235,7 @@ fn a_job_that_only_an_allocator_fits_is_accepted_while_that_runs() {
     demand(&mut master);
     let mut master = master.crash_and_restart();
     assert!(submits(&mut master, 1, 8).contains("job_accepted"));
-    assert!(submits(&mut master, 2, 9).contains("(largest: a, 8)"));
+    assert!(submits(&mut master, 2, 9).contains("(largest: ann/a, 8)"));
     assert!(
         master.receives(CLIENT_PEER, submit(1, job(3), &with_cpus(1, 8)))[0].contains("no worker"),
         "not Ann's"

@@ -27,6 +27,7 @@ mod lifecycle;
 mod market;
 mod members;
 mod monitoring;
+mod names;
 mod placement;
 mod projects;
 mod recovery;

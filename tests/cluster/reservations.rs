@@ -151,7 +151,7 @@ fn a_service_on_the_worker_of_another_account_has_an_address_and_says_why_it_fai
     let worker = worker_of(&dev, "bob");
     an_image(dev.folder(), "page", "{}", &[]);
 
-    let run = "by eve service run --image ../page.tar --port 80 --for 1h --node bob-pc --";
+    let run = "by eve service run --image ../page.tar --port 80 --for 1h --node bob/bob-pc --";
     shell(&dev, &format!("{run} true")).expect_error(2, &["zg node offer"]);
     shell(
         &dev,

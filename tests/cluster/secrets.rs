@@ -214,7 +214,7 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named() {
     by(
         &dev,
         "ann",
-        &format!("echo '{VALUE}' | zg secret set KEY --allow-node {node}"),
+        &format!("echo '{VALUE}' | zg secret set KEY --allow-node bob/{node}"),
     )
     .expect_success();
     assert_eq!(bought_run(), format!("{}\n", VALUE.len()));

@@ -84,17 +84,17 @@ fn usage_needs_no_setup_and_a_budget_is_one_command() {
 fn only_members_charge_a_project() {
     let dev = Dev::with_gateway(1);
     shell(&dev, "add head; add student; by head project add genome").expect_success();
-    shell(&dev, "by student run --project genome -- true")
+    shell(&dev, "by student run --project head/genome -- true")
         .expect_error(1, &["not a member", "add-member"]);
-    shell(&dev, "by student project add-member genome student").expect_error(1, &["head"]);
+    shell(&dev, "by student project add-member head/genome student").expect_error(1, &["head"]);
     shell(
         &dev,
-        "by head project add-member genome student; by student run --project genome -- sleep 1",
+        "by head project add-member genome student; by student run --project head/genome -- sleep 1",
     )
     .expect_success();
 
     shell(&dev, "zg user set-unix-user student nobody:65534").expect_success();
-    for account in ["genome", "unknown"] {
+    for account in ["head/genome", "genome"] {
         shell(
             &dev,
             &format!(
@@ -110,7 +110,7 @@ fn only_members_charge_a_project() {
             &rows[0]["usage"]["chunks_finished"],
             &rows[1]
         ),
-        (&"genome".into(), &2.into(), &Value::Null)
+        (&"head/genome".into(), &2.into(), &Value::Null)
     );
 
     check_all_lists(&dev);
@@ -128,15 +128,16 @@ fn an_admitted_worker_is_paid_for_what_it_held_whatever_the_program_does() {
     .expect_success();
 
     let _worker = worker_of(&dev, "bob");
-    shell(&dev, "by eve project admit primes bob-pc")
-        .expect_error(3, &["is offered to project primes"]);
+    shell(&dev, "by eve project admit primes bob/bob-pc")
+        .expect_error(3, &["is offered to project eve/primes"]);
     shell(
         &dev,
-        "by bob node offer bob-pc --to primes --price '40 ZIG/cpu-hour'",
+        "by bob node offer bob-pc --to eve/primes --price '40 ZIG/cpu-hour'",
     )
     .expect_success();
-    shell(&dev, "by eve project admit primes bob-pc").expect_error(1, &["costs 40.0000"]);
-    let admit = "by bob node offer bob-pc --to primes --price '1 ZIG/cpu-hour'; by eve project admit primes bob-pc --cpus 1";
+    shell(&dev, "by eve project admit primes bob-pc").expect_error(3, &["OWNER/NAME"]);
+    shell(&dev, "by eve project admit primes bob/bob-pc").expect_error(1, &["costs 40.0000"]);
+    let admit = "by bob node offer bob-pc --to eve/primes --price '1 ZIG/cpu-hour'; by eve project admit primes bob/bob-pc --cpus 1";
     shell(&dev, &format!("{admit}; zg node drain worker1")).expect_success();
 
     let run = "by eve run --project primes --array 1-4 --shell 'sleep 0.5; exit 1'";
@@ -151,12 +152,12 @@ fn an_admitted_worker_is_paid_for_what_it_held_whatever_the_program_does() {
 
     let statement = shell(&dev, "by eve ledger statement").text();
     assert!(
-        statement.contains("fund of primes") && statement.contains("bob"),
+        statement.contains("fund of eve/primes") && statement.contains("bob"),
         "{statement}"
     );
 
     // Neither her other jobs nor, after its dismissal, those of the project run there.
-    let jobs = "by eve submit -- true; by eve project dismiss primes bob-pc; by eve submit --project primes -- true";
+    let jobs = "by eve submit -- true; by eve project dismiss primes bob/bob-pc; by eve submit --project primes -- true";
     shell(&dev, &format!("{jobs}; sleep 2")).expect_success();
     let listed = json(&dev, "by eve --json job list")["jobs"].clone();
     assert_eq!(
@@ -183,7 +184,7 @@ fn a_buyer_whose_jobs_fail_on_a_sold_worker_ends_only_his_own_admission() {
         for who in ann mal; do
             by $who project add of$who
             by $who project fund of$who '5 ZIG' --pay '1 ZIG/cpu-hour'
-            by $who project admit of$who bob-pc
+            by $who project admit of$who bob/bob-pc
         done";
     shell(&dev, admit).expect_success();
 

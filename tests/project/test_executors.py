@@ -142,12 +142,14 @@ def test_results_from_the_worker_of_another_account_are_not_unpickled(programs):
 
         dev.operator.ok("zg ledger account issue ann '100 ZIG'")
         ann.ok("zg project add primes; zg project fund primes '50 ZIG' --pay '1 ZIG/cpu-hour'")
-        bob.ok("zg node offer bob-pc --to primes --price '1 ZIG/cpu-hour'")
-        ann.ok("zg project admit primes bob-pc --cpus 1")
+        bob.ok("zg node offer bob-pc --to ann/primes --price '1 ZIG/cpu-hour'")
+        ann.ok("zg project admit primes bob/bob-pc --cpus 1")
         ann.activate(make_venv(machine.folder / "venv"))
         ann.write({"work/a.py": UNPICKLER})
 
-        ann.fails("cd work; python a.py bob-pc", "bob-pc, a worker of bob. They are not unpickled")
+        ann.fails(
+            "cd work; python a.py bob/bob-pc", "bob-pc, a worker of bob. They are not unpickled"
+        )
         ann.ok("test ! -e work/unpickled")
         for node in ("ann-pc", "worker1"):
             ann.ok(f"cd work; python a.py {node} && rm unpickled")

@@ -1,11 +1,15 @@
 //! Accounts: who owns a job, a file or a key.
+//!
+//! Projects have budgets and ids in the ledger as accounts do, so both share one set of names. Only
+//! operators give out plain names. A project that any other account creates is `OWNER/NAME`, which
+//! is no user name and belongs to no other account.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::tagged::field_as;
 
-/// Maximum length of a user name, in bytes.
+/// Maximum length of a user name, and of the full name of a project, in bytes.
 const NAME_LENGTH_MAX: usize = 32;
 
 /// The name under which people know the first account.
@@ -21,7 +25,8 @@ pub enum AccountId {
     User(UserName),
 }
 
-/// 1 to 32 lower-case letters, digits, `.`, `_` and `-`, such as `s1234567` or `j.smith-2`.
+/// 1 to 32 lower-case letters, digits, `.`, `_` and `-`, such as `s1234567` or `j.smith-2`. The
+/// name of a project may be two of them, joined by `/`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UserName([u8; NAME_LENGTH_MAX]);
 
@@ -32,7 +37,25 @@ pub struct UserName([u8; NAME_LENGTH_MAX]);
 )]
 pub struct UserNameError(String);
 
+/// A text that is not a valid name of a project.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ProjectNameError {
+    #[error(transparent)]
+    Part(#[from] UserNameError),
+    #[error(
+        "'{0}' has more than 32 characters: choose a shorter name, or ask an operator to create the project"
+    )]
+    TooLong(String),
+}
+
 impl UserName {
+    /// `text` has at most `NAME_LENGTH_MAX` bytes.
+    fn new(text: &str) -> Self {
+        let mut name = [0; NAME_LENGTH_MAX];
+        name[..text.len()].copy_from_slice(text.as_bytes());
+        Self(name)
+    }
+
     pub fn as_str(&self) -> &str {
         let length = self
             .0
@@ -56,6 +79,31 @@ impl AccountId {
             return Ok(Self::First);
         }
         text.parse()
+    }
+
+    /// Parses the name of a project, which is `NAME` or `OWNER/NAME`. Every user name is accepted.
+    pub fn from_project(text: &str) -> Result<Self, ProjectNameError> {
+        let Some((owner, name)) = text.split_once('/') else {
+            return Ok(text.parse()?);
+        };
+        owner.parse::<Self>()?;
+        name.parse::<Self>()?;
+
+        if text.len() > NAME_LENGTH_MAX {
+            return Err(ProjectNameError::TooLong(text.into()));
+        }
+        Ok(Self::User(UserName::new(text)))
+    }
+
+    /// The name that this account's project has if it calls it `name`.
+    pub fn project(self, name: Self) -> Result<Self, ProjectNameError> {
+        Self::from_project(&format!("{self}/{name}"))
+    }
+
+    /// The `OWNER` of a project's name `OWNER/NAME`. `None` for a plain name.
+    pub fn prefix(self) -> Option<Self> {
+        let (owner, _) = self.name()?.split_once('/')?;
+        Self::from_display(owner).ok()
     }
 
     pub fn is_first(self) -> bool {
@@ -101,9 +149,7 @@ impl FromStr for AccountId {
         if !has_valid_start || text.len() > NAME_LENGTH_MAX || !text.bytes().all(is_allowed) {
             return Err(UserNameError(text.into()));
         }
-        let mut name = [0; NAME_LENGTH_MAX];
-        name[..text.len()].copy_from_slice(text.as_bytes());
-        Ok(Self::User(UserName(name)))
+        Ok(Self::User(UserName::new(text)))
     }
 }
 
@@ -118,7 +164,7 @@ field_as!(
     AccountId, String, General,
     empty AccountId::First,
     to |account| account.name().unwrap_or_default().to_owned(),
-    from |name| if name.is_empty() { Some(AccountId::First) } else { name.parse().ok() }
+    from |name| if name.is_empty() { Some(AccountId::First) } else { AccountId::from_project(&name).ok() }
 );
 
 /// Those with whom a job is shared, or whom a worker may serve.
@@ -138,6 +184,18 @@ impl Audience {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_project_has_at_most_one_prefix() {
+        let prefix = |text| AccountId::from_project(text).map(AccountId::prefix);
+        assert_eq!(prefix("genome"), Ok(None));
+        assert_eq!(prefix("j.smith/genome"), Ok("j.smith".parse().ok()));
+
+        let too_long = format!("ann/{}", "a".repeat(29));
+        for text in ["/a", "a/", "a/b/c", "../a", "a/..", &too_long] {
+            assert!(prefix(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn ordinary_user_names_are_accounts() {

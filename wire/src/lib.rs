@@ -35,6 +35,7 @@ pub mod log;
 mod master;
 mod master_link;
 mod message;
+mod node_name;
 pub mod owner;
 pub mod page_session;
 pub mod query;
@@ -62,7 +63,7 @@ pub mod variables;
 mod writer;
 mod z85;
 
-pub use account::{AccountId, Audience, UserName, UserNameError};
+pub use account::{AccountId, Audience, ProjectNameError, UserName, UserNameError};
 pub use array::{ArraySpec, ArraySpecError};
 pub use bits::{bit, bits};
 pub use build::{BuildName, BuildNameError};
@@ -76,6 +77,7 @@ pub use id::{
 pub use master::{Contacts, MasterAction, MasterAddress, Masters};
 pub use master_link::{MasterLink, NodeNames};
 pub use message::*;
+pub use node_name::{NodeName, select_nodes};
 pub use refusal::{error_frame, refusal};
 pub use resources::Resources;
 pub use session::{SessionCommand, SessionStep, TerminalSize};

@@ -65,7 +65,7 @@ impl Connection {
                     .nodes()?
                     .into_iter()
                     .find(|node| node.node == id)
-                    .map(|node| node.name),
+                    .map(|node| node.full_name()),
                 None => None,
             };
 

@@ -252,6 +252,26 @@ impl Connection {
         self.list(ListFiles::default())
     }
 
+    /// Finds a node by its name or its uuid, as `wire::select_nodes` describes.
+    pub fn find_node(&mut self, word: &str) -> Result<NodeRecord, ClientError> {
+        let nodes = self.nodes()?;
+        let found = wire::select_nodes(&nodes, word, self.own_account()?);
+
+        let (code, detail) = match found[..] {
+            [node] => return Ok(node.clone()),
+            [] if nodes.iter().any(|node| node.name == word) => (
+                ErrorCode::NodeUnknown,
+                format!("no node '{word}': the worker of another account is OWNER/{word}"),
+            ),
+            [] => (ErrorCode::NodeUnknown, format!("no node '{word}'")),
+            _ => (
+                ErrorCode::InvalidRequest,
+                format!("'{word}' matches {} nodes: use the ID of one", found.len()),
+            ),
+        };
+        Err(ClientError::Refused { code, detail })
+    }
+
     /// Returns all nodes. New masters are added to cluster.toml, so that the next command finds
     /// them.
     pub fn nodes(&mut self) -> Result<Vec<NodeRecord>, ClientError> {

@@ -358,7 +358,7 @@ fn reason_of_nodes(
     let names = |nodes: &[&NodeRecord]| {
         nodes
             .iter()
-            .map(|node| node.name.clone())
+            .map(|node| node.full_name())
             .collect::<Vec<_>>()
             .join(", ")
     };

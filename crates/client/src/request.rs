@@ -320,7 +320,7 @@ pub struct JobRequest {
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', help_heading = WHERE)]
     #[serde(deserialize_with = "value::pair_list")]
     pub require: Vec<String>,
-    /// Run only on the workers with these names
+    /// Run only on the workers with these names; that of another account is OWNER/NAME
     #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = WHERE)]
     #[serde(deserialize_with = "value::list")]
     pub node: Vec<String>,
@@ -365,8 +365,8 @@ pub struct JobRequest {
     #[arg(long, help_heading = MACHINE)]
     pub no_sandbox: bool,
 
-    /// Charge the job to a project of which you are a member; if the project has a fund, that pays
-    /// for it
+    /// Charge the job to a project of which you are a member, as OWNER/NAME if another account has
+    /// created it; if the project has a fund, that pays for it
     #[arg(long, value_name = "NAME", help_heading = PAYMENT)]
     pub project: Option<AccountName>,
     /// Owner of the research protocol that pays for the job

@@ -318,6 +318,7 @@ pub fn node(node: &NodeRecord) -> NodeJson {
         id: node.node.to_string(),
         role: node.role.word(),
         name: node.name.clone(),
+        full_name: node.full_name(),
         state: node.state.word(),
         endpoint: Some(node.endpoint.clone()).filter(|endpoint| !endpoint.is_empty()),
         next_build: node.next_build.as_ref().map(ToString::to_string),
@@ -393,7 +394,7 @@ pub fn status(status: &StatusRecord, nodes: &[NodeRecord]) -> ClusterStatusJson 
         nodes
             .iter()
             .filter(|node| node.state == state)
-            .map(|node| node.name.clone())
+            .map(NodeRecord::full_name)
             .collect::<Vec<_>>()
     };
     let up = nodes.iter().filter(|node| node.state != NodeState::Lost);
@@ -426,14 +427,14 @@ pub fn status(status: &StatusRecord, nodes: &[NodeRecord]) -> ClusterStatusJson 
         nodes_full: nodes
             .iter()
             .filter(|node| status.full.contains(&node.node))
-            .map(|node| node.name.clone())
+            .map(NodeRecord::full_name)
             .collect(),
         nodes_lost: names(NodeState::Lost),
         nodes_draining: names(NodeState::Draining),
         nodes_suspect: nodes
             .iter()
             .filter(|node| node.health.is_suspect)
-            .map(|node| node.name.clone())
+            .map(NodeRecord::full_name)
             .collect(),
         pools: status
             .pools

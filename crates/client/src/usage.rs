@@ -55,6 +55,21 @@ impl Connection {
         self.change_access(&AccessChange::ChangeProject { name, step })
     }
 
+    /// The full name of the project that `name` stands for. A plain name is that of the cluster's
+    /// project, or else of one that this account has created. Membership does not count, because
+    /// anybody can make anybody a member. If there is no such project, `name` is returned.
+    pub fn full_project_name(&mut self, name: AccountId) -> Result<AccountId, ClientError> {
+        let projects = self.list(ListProjects::default())?;
+        let exists = |name: &AccountId| projects.iter().any(|project| project.name == *name);
+        if exists(&name) {
+            return Ok(name);
+        }
+
+        let own = self.own_account()?.project(name).ok();
+        Ok(own.filter(exists).unwrap_or(name))
+    }
+
+    /// Finds a project by its full name.
     pub fn project(&mut self, name: AccountId) -> Result<Option<ProjectRecord>, ClientError> {
         Ok(self
             .list(ListProjects::default())?

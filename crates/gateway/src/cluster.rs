@@ -41,11 +41,7 @@ pub fn nodes(connection: &mut Connection, _: &Call) -> ApiResult {
 
 /// Finds the node that the path names by its UUID or name.
 fn select(connection: &mut Connection, call: &Call) -> Result<NodeRecord, Problem> {
-    let id = call.part("id");
-    let mut nodes = connection.nodes()?.into_iter();
-    nodes
-        .find(|node| node.name == id || node.node.to_string() == id)
-        .ok_or_else(|| Problem::new(ErrorCode::NodeUnknown, format!("no node '{id}'")))
+    Ok(connection.find_node(call.part("id"))?)
 }
 
 pub fn node(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -190,7 +186,7 @@ pub fn usage(connection: &mut Connection, call: &Call) -> ApiResult {
         .query
         .get("of")
         .filter(|text| !text.is_empty())
-        .map(|text| text.parse().map_err(|_| invalid("of", text)))
+        .map(|text| AccountId::from_project(text).map_err(|_| invalid("of", text)))
         .transpose()?;
     let rows = connection.usage(
         by.unwrap_or(UsageGroup::User),

@@ -101,5 +101,5 @@ fn add_nodes(metrics: &mut Metrics, nodes: &[NodeRecord]) {
 }
 
 fn labels_of(node: &NodeRecord) -> String {
-    labels(&[("node", &node.name), ("role", &node.role)])
+    labels(&[("node", &node.full_name()), ("role", &node.role)])
 }

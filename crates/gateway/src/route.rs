@@ -31,7 +31,11 @@ const USAGE: &[ApiField] = &[
         "Only the jobs of this account or project",
     ),
 ];
-const NODE_ID: ApiField = required("id", Text, "Name or UUID of the node");
+const NODE_ID: ApiField = required(
+    "id",
+    Text,
+    "Name or UUID of the node; the worker of another account is OWNER%2FNAME",
+);
 const JOB_ID: ApiField = required(
     "id",
     Text,

@@ -80,7 +80,7 @@ pub fn troubles<'a>(
 ) -> impl Iterator<Item = String> {
     let text = |node: &NodeRecord| {
         Some(printable(
-            format!("{}: {}", node.name, node.program_trouble.as_ref()?).as_bytes(),
+            format!("{}: {}", node.full_name(), node.program_trouble.as_ref()?).as_bytes(),
         ))
     };
     nodes.into_iter().filter_map(text)

@@ -31,13 +31,18 @@ pub struct Name(pub u64);
 impl Name {
     /// The id of a cluster's account in the ledger's formats: its user name if that can be packed,
     /// otherwise `u.` and ten characters of the name's hash. The masters refuse a new account whose
-    /// id is taken. Empty for the operators.
+    /// id is taken. Empty for the operators. The id of a project `OWNER/NAME` begins with `p.`, so
+    /// that nobody can search for one that takes the id of a future account.
     pub fn of(account: AccountId) -> Self {
         let Some(name) = account.name() else {
             return Self::default();
         };
         name.parse().unwrap_or_else(|_| {
-            let mut alias = String::from("u.");
+            let mut alias = String::from(if account.prefix().is_some() {
+                "p."
+            } else {
+                "u."
+            });
             for byte in &Sha256::digest(name)[..10] {
                 alias.push(char::from(ALPHABET[1 + usize::from(byte % 31)]));
             }

@@ -392,10 +392,12 @@ pub fn project(
     connection: &mut client::Connection,
     matches: &ArgMatches,
 ) -> Result<Option<AccountName>, Failure> {
-    let Some(name) = text(matches, "account").and_then(|name| name.to_lowercase().parse().ok())
-    else {
+    let word = text(matches, "account").map(str::to_lowercase);
+    let Some(Ok(AccountName(name))) = word.map(|word| word.parse()) else {
         return Ok(None);
     };
+
+    let name = connection.full_project_name(name)?;
     Ok(connection
         .project(name)?
         .map(|project| AccountName(project.name)))

@@ -139,7 +139,7 @@ pub fn read(
     let names: BTreeMap<NodeId, String> = connection
         .nodes()?
         .into_iter()
-        .map(|node| (node.node, node.name))
+        .map(|node| (node.node, node.full_name()))
         .collect();
 
     let mut rows = Vec::new();

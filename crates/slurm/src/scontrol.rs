@@ -125,8 +125,8 @@ fn show_partition(context: &Context, rest: &[&str]) -> Result<(), Failure> {
 
     let nodes = context.connect()?.nodes()?;
     let workers = nodes.iter().filter(|node| node.role == Role::Worker);
-    let (names, cpus): (Vec<&str>, Vec<u32>) = workers
-        .map(|node| (&*node.name, node.cpus_milli / 1_000))
+    let (names, cpus): (Vec<String>, Vec<u32>) = workers
+        .map(|node| (node.full_name(), node.cpus_milli / 1_000))
         .unzip();
     let count = names.len();
     let cpus = cpus.iter().sum::<u32>();
@@ -140,10 +140,16 @@ fn show_partition(context: &Context, rest: &[&str]) -> Result<(), Failure> {
 }
 
 fn show_nodes(context: &Context, rest: &[&str]) -> Result<(), Failure> {
-    let nodes = context.connect()?.nodes()?;
-    let workers = nodes.iter().filter(|node| node.role == Role::Worker);
-    for node in workers.filter(|node| rest.first().is_none_or(|name| **name == node.name)) {
-        let name = &node.name;
+    let mut connection = context.connect()?;
+    let user = connection.own_account()?;
+    let nodes = connection.nodes()?;
+
+    for node in nodes.iter().filter(|node| node.role == Role::Worker) {
+        let name = node.node_name();
+        if rest.first().is_some_and(|word| !name.matches(word, user)) {
+            continue;
+        }
+
         let cpus = node.cpus_milli / 1_000;
         let memory = node.memory >> 20;
         print(&format!(

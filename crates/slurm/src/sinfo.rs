@@ -89,11 +89,15 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let names = command.nodes.as_deref().map(hosts).transpose()?;
     let states = command.states.as_deref().map(parse_states).transpose()?;
 
-    let mut nodes = context.connect()?.nodes()?;
+    let mut connection = context.connect()?;
+    let user = connection.own_account()?;
+    let mut nodes = connection.nodes()?;
     nodes.retain(|node| {
-        let has_name = names
-            .as_ref()
-            .is_none_or(|names| names.contains(&node.name));
+        let has_name = names.as_ref().is_none_or(|names| {
+            names
+                .iter()
+                .any(|name| node.node_name().matches(name, user))
+        });
         node.role == Role::Worker
             && has_name
             && states
@@ -103,7 +107,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
 
     let name_width = nodes
         .iter()
-        .map(|node| node.name.len() + 1)
+        .map(|node| node.full_name().len() + 1)
         .max()
         .unwrap_or(0)
         .max(9);
@@ -207,7 +211,7 @@ fn field(nodes: &[&NodeRecord], partition: &str, field: &str) -> String {
         "nodes" => nodes.len().to_string(),
         "nodelist" | "hostname" => nodes
             .iter()
-            .map(|node| node.name.as_str())
+            .map(|node| node.full_name())
             .collect::<Vec<_>>()
             .join(","),
         "partition" if partition == PARTITION => format!("{PARTITION}*"),

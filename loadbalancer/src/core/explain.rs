@@ -75,7 +75,7 @@ impl LoadBalancer {
         let paused = view.trials.failing().filter(is_paused).filter_map(|node| {
             let worker = self.workers.get(&node)?;
             Some(PausedWorker {
-                name: worker.name.clone(),
+                name: worker.full_name(),
                 failures: view.trials.failures(node),
                 is_suspect: self.blames.is_suspect(node, view.buyer_on(&worker.kind)),
             })
@@ -87,7 +87,7 @@ impl LoadBalancer {
         let unreadable_on = refusing
             .clone()
             .filter(|worker| worker.refusal_of(view).is_some_and(|it| it.user.is_none()))
-            .map(|worker| worker.name.clone());
+            .map(|worker| worker.full_name());
         let refused_by = refusing.filter_map(|worker| user_refusal(worker, view));
 
         let mut explanation = Explanation {
@@ -122,7 +122,7 @@ impl LoadBalancer {
             let is_first = explanation.accounts_ahead == 0 && explanation.jobs_ahead == 0;
             explanation.kept_worker = soonest
                 .filter(|_| kept.is_some() || is_first)
-                .map(|worker| worker.name.clone());
+                .map(|worker| worker.full_name());
             let at = soonest.and_then(|worker| self.opening(worker, view)?.at);
             explanation.room_in_ms = at.map(|at| at.since(self.now).as_millis() as u64);
         }
@@ -274,7 +274,7 @@ impl LoadBalancer {
                 despite_room.get_or_insert(Obstacle::Paused);
             } else if is_kept || !self.log.admits(worker.node, &view.shape) {
                 despite_room = Some(Obstacle::Kept {
-                    worker: worker.name.clone(),
+                    worker: worker.full_name(),
                 });
             }
         }
@@ -290,7 +290,7 @@ impl LoadBalancer {
 /// Why the worker cannot take the Unix user of the job, if it has reported that.
 fn user_refusal(worker: &WorkerView, view: &JobView) -> Option<RefusingWorker> {
     Some(RefusingWorker {
-        name: worker.name.clone(),
+        name: worker.full_name(),
         why: worker.refusal_of(view)?.user?.text(&view.owner),
     })
 }

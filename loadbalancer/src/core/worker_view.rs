@@ -330,6 +330,11 @@ impl WorkerView {
         self.credit.as_ref()?.ends_at
     }
 
+    /// The name to show to people.
+    pub fn full_name(&self) -> String {
+        wire::NodeName::new(self.kind.account, &self.name).to_string()
+    }
+
     pub fn facts(&self, now: Instant) -> WorkerFacts<'_> {
         let time_left = self.ends_at().map(|end| end.since(now));
         WorkerFacts {

@@ -278,10 +278,7 @@ impl Core {
         let extended = if let LogRequest::Cancel(cancel) = &parsed {
             self.stamp_cancel(cancel)
         } else if let LogRequest::Command(command) = &parsed {
-            self.state
-                .ledger
-                .as_ref()
-                .and_then(|ledger| task::with_job(ledger, command, turn.node))
+            task::with_job(&self.state, command, turn.node)
         } else {
             replacement
         };

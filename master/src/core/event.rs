@@ -272,7 +272,7 @@ impl Turn<'_> {
                 format!("epoch {epoch} granted to load balancer {load_balancer}")
             }
             LogEvent::NodeRegistered { node } if node.has_left => {
-                format!("worker {} has left", node.name)
+                format!("worker {} has left", node.full_name())
             }
             LogEvent::NodeRegistered {
                 node:

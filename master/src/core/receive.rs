@@ -274,7 +274,7 @@ impl Core {
         while let Some(read) = self.outputs.pop_expired(turn.now) {
             let node = self.state.nodes.get(&read.worker);
             let name = node.map_or("the worker".into(), |node| {
-                format!("{} {}", node.role, node.name)
+                format!("{} {}", node.role, node.full_name())
             });
             let error = ErrorReply::new(ErrorCode::NotReady, format!("{name} does not answer"));
             turn.refuse(read.from, read.kind, read.request, read.job, &error);

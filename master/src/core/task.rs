@@ -1,14 +1,16 @@
 //! Creates the job that runs a task: an array job with the task's image or program as input.
 
-use ledger::{Kind, Ledger, SignedCommand};
+use ledger::{Kind, SignedCommand};
 use wire::job::{IMAGE_PATH, Input, JobBody, JobPayment, JobSpec};
 use wire::{ArraySpec, FileId, FixedPart, Hash, JobId, NodeId, SubmitJob};
 
 use super::entry::run_task_frame;
+use super::state::State;
 
 /// Returns a log request that combines a signed command to start a task with the job that runs it.
 /// `None` if the command is invalid or of another kind.
-pub(super) fn with_job(ledger: &Ledger, command: &[u8], sender: NodeId) -> Option<Vec<u8>> {
+pub(super) fn with_job(state: &State, command: &[u8], sender: NodeId) -> Option<Vec<u8>> {
+    let ledger = state.ledger.as_ref()?;
     let parsed = SignedCommand::decode(command)
         .ok()
         .filter(|parsed| parsed.kind == Kind::RunTask as u16)?;
@@ -49,8 +51,9 @@ pub(super) fn with_job(ledger: &Ledger, command: &[u8], sender: NodeId) -> Optio
         spec.inputs.image = Some(0);
     }
     if let Some(researcher) = run.researcher {
+        let project = state.projects.name_of(researcher);
         spec.payment = Some(JobPayment {
-            researcher: researcher.account(),
+            researcher: project.unwrap_or_else(|| researcher.account()),
             protocol: None,
         });
     }

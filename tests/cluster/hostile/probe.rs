@@ -340,11 +340,11 @@ fn no_changed_job_reveals_a_canary_of_a_seller() {
     let sell = "zg ledger account issue mal '100 ZIG'
         by ../mal project add hunt
         by ../mal project fund hunt '90 ZIG' --pay '1 ZIG/cpu-hour'
-        by bob node offer bob-pc --to hunt --price '1 ZIG/cpu-hour'
-        by ../mal project admit hunt bob-pc --cpus 1";
+        by bob node offer bob-pc --to mal/hunt --price '1 ZIG/cpu-hour'
+        by ../mal project admit hunt bob/bob-pc --cpus 1";
     shell(&dev, sell).expect_success();
 
-    let mut hunt = Hunt::new(&dev, "--project hunt --node bob-pc --cpus 0.5");
+    let mut hunt = Hunt::new(&dev, "--project hunt --node bob/bob-pc --cpus 0.5");
     hunt.add_victim("typed/bob", "bob-pc", &dev.folder().join("bob-pc"));
     hunt.add_canary_in("/var/lib");
 

@@ -7,7 +7,7 @@ use super::{JobSpec, Requirements};
 use crate::credit::ChunkNeed;
 use crate::record::{NodeRecord, WorkerOffer};
 use crate::resources::{NamedAmounts, ResourceName, WHOLE, exact_size_text, thousandths_text};
-use crate::{AccountId, Duration, NodeId, Resources, WallTime};
+use crate::{AccountId, Duration, NodeId, NodeName, Resources, WallTime};
 
 /// Follows `JobDemand::refusal` when a new job is refused.
 pub const WAIT_HINT: &str = "; to wait for one, use --wait-for-workers";
@@ -52,6 +52,12 @@ pub struct WorkerFacts<'a> {
     pub kind: &'a WorkerKind,
     /// Time until its end; `None` = it has none.
     pub time_left: Option<Duration>,
+}
+
+impl<'a> WorkerFacts<'a> {
+    pub fn node_name(self) -> NodeName<'a> {
+        NodeName::new(self.kind.account, self.name)
+    }
 }
 
 /// One job.
@@ -205,8 +211,12 @@ impl<'a> JobDemand<'a> {
             .placement
             .as_ref()
             .is_some_and(|nodes| !nodes.contains(&worker.node));
-        let is_unwanted = excluded_nodes.contains(worker.name)
-            || !nodes.is_empty() && !nodes.contains(worker.name);
+        // A plain name excludes the workers of all owners, because to exclude too few is the worse
+        // mistake.
+        let name = worker.node_name();
+        let is_excluded =
+            excluded_nodes.contains(worker.name) || name.is_among(excluded_nodes, self.owner);
+        let is_unwanted = is_excluded || !nodes.is_empty() && !name.is_among(nodes, self.owner);
         let ends_early = worker
             .time_left
             .is_some_and(|left| left <= self.time_limit.unwrap_or_default());
@@ -290,7 +300,11 @@ impl<'a> JobDemand<'a> {
     /// serves its owner.
     pub fn refusal(&self, workers: impl IntoIterator<Item = WorkerFacts<'a>>) -> Option<String> {
         let mut judged = Vec::new();
+        let mut lacks_owner = false;
         for worker in workers {
+            lacks_owner |= self.shape.requirements.nodes.contains(worker.name)
+                && !worker.node_name().is_local_to(self.owner);
+
             let misfits: BTreeSet<Misfit> = self.misfits(worker).collect();
             if misfits.is_empty() {
                 return None;
@@ -325,7 +339,11 @@ impl<'a> JobDemand<'a> {
             return Some(format!("{nobody} has {both} {}", needs.join(" and ")));
         };
 
-        let remark = self.remark(common, judged.iter().map(|(worker, _)| *worker));
+        let remark = if *common == Misfit::Name && lacks_owner {
+            " (the worker of another account is OWNER/NAME)".into()
+        } else {
+            self.remark(common, judged.iter().map(|(worker, _)| *worker))
+        };
         Some(format!("{nobody} has {}{remark}", self.need_text(common)))
     }
 
@@ -427,7 +445,7 @@ impl<'a> JobDemand<'a> {
             ResourceName::Memory => exact_size_text(has),
             ResourceName::Named(_) => has.to_string(),
         };
-        format!(" (largest: {}, {text})", largest.name)
+        format!(" (largest: {}, {text})", largest.node_name())
     }
 }
 
@@ -527,6 +545,44 @@ mod tests {
             refusal(|shape| shape.requirements.nodes = ["w9".to_owned()].into()),
             "no worker has the name w9"
         );
+    }
+
+    /// The workers `w1` of the cluster, ann and bob on which a job of ann may run. Its project has
+    /// admitted bob's.
+    fn allowed(nodes: &[&str], excluded: &[&str]) -> Vec<String> {
+        let mut shape = JobShape::of(&JobSpec::default());
+        shape.placement = Some([NodeId([1; 16])].into());
+        shape.requirements.nodes = nodes.iter().map(ToString::to_string).collect();
+        shape.requirements.excluded_nodes = excluded.iter().map(ToString::to_string).collect();
+        let demand = JobDemand {
+            shape: &shape,
+            owner: "ann".parse().expect("a valid name"),
+            time_limit: None,
+            pools: &NamedAmounts::new(),
+        };
+
+        let workers = ["", "ann", "bob"].map(|owner| NodeRecord {
+            account: owner.parse().ok(),
+            ..a_worker("w1", 1, 1 << 30, 0)
+        });
+        workers
+            .iter()
+            .filter(|worker| demand.fits(worker.facts(&worker.kind(), WallTime(0))))
+            .map(NodeRecord::full_name)
+            .collect()
+    }
+
+    #[test]
+    fn a_job_asks_for_the_worker_of_another_account_with_its_owner() {
+        assert_eq!(allowed(&["w1"], &[]), ["w1", "ann/w1"]);
+        assert_eq!(allowed(&["bob/w1"], &[]), ["bob/w1"]);
+        assert_eq!(allowed(&["operator/w1"], &[]), ["w1"]);
+    }
+
+    #[test]
+    fn a_plain_name_excludes_the_workers_of_all_owners() {
+        assert_eq!(allowed(&[], &["bob/w1"]), ["w1", "ann/w1"]);
+        assert_eq!(allowed(&[], &["w1"]), [""; 0]);
     }
 
     #[test]

@@ -192,7 +192,8 @@ impl Worker {
 
     /// False if a chunk of the job could not start even if this worker were idle. The pools of the
     /// cluster are left to the load balancer. A job in an image may start without a runtime,
-    /// because it then fails with the reason.
+    /// because it then fails with the reason. Names are left to the load balancer too, because only
+    /// the masters know the owner of this worker.
     pub(super) fn can_ever_run(&self, job: &WorkerJob) -> bool {
         let shape = &job.shape;
         let owner = job.need.account;
@@ -210,7 +211,7 @@ impl Worker {
         };
         demand
             .misfits(facts)
-            .all(|misfit| misfit == Misfit::Containers)
+            .all(|misfit| matches!(misfit, Misfit::Containers | Misfit::Name))
     }
 
     /// False if a run that starts now could reach the end of this worker before its time limit.

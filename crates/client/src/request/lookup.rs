@@ -47,9 +47,9 @@ impl Connection {
         Ok(draft)
     }
 
-    /// Adds what a request takes from elsewhere, unless it has that: the fund of its project, the
-    /// `datadir` of the protocol that pays for it, and with `cache`, the table of the job that it
-    /// follows chunk by chunk.
+    /// Adds what a request takes from elsewhere, unless it has that: the full name and the fund of
+    /// its project, the `datadir` of the protocol that pays for it, and with `cache`, the table of
+    /// the job that it follows chunk by chunk.
     pub fn completed(
         &mut self,
         mut request: JobRequest,
@@ -65,6 +65,9 @@ impl Connection {
             }
         }
 
+        if let Some(project) = &mut request.project {
+            project.0 = self.full_project_name(project.0)?;
+        }
         if let Some(project) = request.project.filter(|_| request.researcher.is_none())
             && (request.protocol.is_some() || self.fund_of(project.0)?.is_some())
         {

@@ -369,7 +369,7 @@ pub struct NodeJson {
     /// Role
     #[schemars(extend("enum" = words(Role::ALL)))]
     pub role: &'static str,
-    /// Name
+    /// Name that its owner has chosen
     pub name: String,
     /// State
     #[schemars(extend("enum" = words(NodeState::ALL)))]
@@ -396,6 +396,8 @@ pub struct NodeJson {
     pub chunks_running: u64,
     /// The only account that it works for
     pub account: Option<String>,
+    /// Name that means the same to all accounts: OWNER/NAME, unless it is a node of the cluster
+    pub full_name: String,
     /// For a worker: full, user or none
     pub sandbox: Option<&'static str>,
     /// GPUs that a worker offers

@@ -146,7 +146,8 @@ export async function showResult(main, job, number, signal, onChange = () => {})
   function drawFileNote() {
     const path = job.spec?.[stream];
     const number = attempt ?? chunk.attempt;
-    const node = chunk.node && !attempt ? nameOf(chunk.node) : null;
+    // The worker fills in its name without its owner.
+    const node = chunk.node && !attempt ? nameOf(chunk.node).replace(/^[^/]*\//, '') : null;
     const placeholders = { JOB: job.number, CHUNK: chunk.chunk, ATTEMPT: number, RESTARTS: number - 1, NODE: node };
     const name = path && code(filledPath(path, placeholders, row));
     const what = stream === 'stdout' ? 'Standard output' : 'Standard error';
@@ -164,7 +165,7 @@ export async function showResult(main, job, number, signal, onChange = () => {})
       definitions([
         ['Parameters', pairTexts(row).join(', ')],
         ['Exit', exitText(chunk)],
-        ['Node', chunk.node && a({ href: `#/nodes/${nameOf(chunk.node)}` }, nameOf(chunk.node))],
+        ['Node', chunk.node && a({ href: `#/nodes/${encodeURIComponent(nameOf(chunk.node))}` }, nameOf(chunk.node))],
         ['Container runtime', chunk.executor !== 'process' && chunk.executor],
         ['CPU time', chunk.cpu_us !== null && duration(chunk.cpu_us / 1e6)],
         ['Memory', chunk.max_rss_bytes && size(chunk.max_rss_bytes)],

@@ -58,7 +58,7 @@ export async function currentStatus(signal) {
 /** Returns a function from a node's UUID to its name, or to the beginning of the UUID if the node is gone. */
 export async function nodeNames(signal) {
   const { nodes } = await currentStatus(signal);
-  const names = new Map(nodes.map(({ id, name }) => [id, name]));
+  const names = new Map(nodes.map((node) => [node.id, node.full_name]));
   return (id) => names.get(id) ?? id?.slice(0, 8) ?? '';
 }
 

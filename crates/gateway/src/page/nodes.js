@@ -12,7 +12,7 @@ const { a, button, code, div, h1, h2, p, section, span } = html;
 /** The roles other than worker, in the order in which they are listed. */
 const ROLES = ['master', 'loadbalancer', 'storage', 'gateway'];
 
-function drainButton({ id, name, role, state }) {
+function drainButton({ id, full_name: name, role, state }) {
   if (!mayAdminister() || state === 'lost' || !['worker', 'storage'].includes(role)) return false;
   const isDraining = state === 'draining';
   // Running chunks continue, so there is nothing to confirm.
@@ -41,7 +41,7 @@ const labelsOf = ({ labels }) => pairTexts(labels).join(', ');
 const silenceOf = (node) => node.silent_s >= 1 && `${duration(node.silent_s)} ago`;
 const lagOf = (node) => node.entries_behind > 0 && `${count(node.entries_behind)} entries`;
 
-const NAME = ['Node', (node) => a({ href: `#/nodes/${node.name}` }, node.name)];
+const NAME = ['Node', (node) => a({ href: `#/nodes/${encodeURIComponent(node.full_name)}` }, node.full_name)];
 const WORKER_COLUMNS = [
   NAME,
   ['State', stateOf],
@@ -69,9 +69,9 @@ const CHUNK_COLUMNS = [
 ];
 
 /** Shows the chunks that run on a worker. */
-async function showRunning(list, name, signal) {
+async function showRunning(list, { id, full_name: name }, signal) {
   const load = async () => {
-    const chunks = await getJson(`/api/v1/nodes/${encodeURIComponent(name)}/chunks`, signal);
+    const chunks = await getJson(`/api/v1/nodes/${id}/chunks`, signal);
     const rows = table(`Running on ${name}`, CHUNK_COLUMNS, chunks, ({ job, chunk }) => `chunk-${job}-${chunk}`);
     render(list, chunks.length ? rows : placeholder('No chunks that you may see are running on this node.'));
   };
@@ -93,7 +93,7 @@ function allNodes(nodes) {
 }
 
 const oneNode = (node) => [
-  div({ class: 'head' }, h1(a({ href: '#/nodes' }, 'Nodes'), ` ${node.name}`), span(stateOf(node)), drainButton(node)),
+  div({ class: 'head' }, h1(a({ href: '#/nodes' }, 'Nodes'), ` ${node.full_name}`), span(stateOf(node)), drainButton(node)),
   node.disk !== 'ok' && p({ class: 'problem' }, `The disk of this node is ${node.disk}, so it takes no new work.`),
   node.is_suspect && p({ class: 'problem' }, 'Several jobs fail on this worker that succeed elsewhere.'),
   definitions([
@@ -115,7 +115,7 @@ const oneNode = (node) => [
 export async function open(main, { parts: [, name], signal }) {
   const content = div();
   main.append(content);
-  const find = ({ nodes }) => nodes.find((node) => node.name === name);
+  const find = ({ nodes }) => nodes.find((node) => node.full_name === name);
   const draw = (status) => {
     if (!name) render(content, allNodes(status.nodes));
     else render(content, find(status) ? oneNode(find(status)) : placeholder(`There is no node ${name}.`));
@@ -126,5 +126,5 @@ export async function open(main, { parts: [, name], signal }) {
   if (find(status)?.role !== 'worker') return;
   const running = div();
   main.append(section(h2('Running chunks'), running));
-  await showRunning(running, name, signal);
+  await showRunning(running, find(status), signal);
 }

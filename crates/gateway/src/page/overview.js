@@ -44,10 +44,10 @@ function brick(node) {
     a(
       {
         class: `brick ${node.state} ${status}`,
-        href: `#/nodes/${node.name}`,
-        title: [node.name, status, load].filter(Boolean).join(', '),
+        href: `#/nodes/${encodeURIComponent(node.full_name)}`,
+        title: [node.full_name, status, load].filter(Boolean).join(', '),
       },
-      b(node.name),
+      b(node.full_name),
       node.role === 'worker' && lights(node),
       status && small(status),
     ),

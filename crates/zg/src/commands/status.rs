@@ -137,7 +137,7 @@ fn troubled_nodes(status: &StatusRecord, nodes: &[NodeRecord]) -> [(&'static str
 }
 
 fn name(node: &NodeRecord) -> String {
-    printable(node.name.as_bytes())
+    printable(node.full_name().as_bytes())
 }
 
 fn name_of(id: NodeId, nodes: &[NodeRecord]) -> String {

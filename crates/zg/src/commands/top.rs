@@ -210,7 +210,7 @@ fn worker_row(node: &NodeRecord) -> Vec<String> {
     } = &node.health;
     let gpus = format!("{}/{}", thousandths_text(held.gpus_milli), node.offer.gpus);
     vec![
-        printable(node.name.as_bytes()),
+        printable(node.full_name().as_bytes()),
         state_word(node).to_owned(),
         chunks_running.to_string(),
         cpus_text(node.cpus_milli),

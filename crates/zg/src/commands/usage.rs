@@ -24,7 +24,7 @@ use crate::ui::words::{one_of, paragraphs};
 #[derive(Args)]
 pub struct UsageCommand {
     /// Only the jobs of this account or project
-    #[arg(value_parser = AccountId::from_display)]
+    #[arg(value_parser = parse_holder)]
     name: Option<AccountId>,
     /// What the rows stand for
     #[arg(long, default_value = "user", value_parser = one_of(UsageGroup::ALL, UsageGroup::word))]
@@ -39,12 +39,15 @@ impl UsageCommand {
         let mut connection = context.connect()?;
         let output = &context.output;
         let days = self.since.unwrap_or(DAYS_DEFAULT);
-        let of = self.name;
+        let account = connection.own_account()?;
+        let of = match self.name {
+            Some(name) if name != account => Some(connection.full_project_name(name)?),
+            own_or_all => own_or_all,
+        };
 
         let rows = connection.usage(self.by, days, of)?;
         let mut budgets = connection.list(ListBudgets::default())?;
         budgets.retain(|record| of.is_none_or(|name| record.holder == name));
-        let account = connection.own_account()?;
         let money = read_statement(&mut connection, account).ok();
 
         let value = json!({
@@ -70,6 +73,10 @@ impl UsageCommand {
         });
         Ok(0)
     }
+}
+
+fn parse_holder(text: &str) -> Result<AccountId, wire::ProjectNameError> {
+    AccountId::from_display(text).or_else(|_| AccountId::from_project(text))
 }
 
 fn parse_days(text: &str) -> Result<u32, String> {

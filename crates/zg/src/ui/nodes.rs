@@ -1,29 +1,37 @@
 //! Finds a node by the word that a person has typed, and describes it.
 
 use client::report::Failure;
-use client::{Connection, shape};
+use client::usage::name_in_ledger;
+use client::{ClientError, Connection, shape};
+use serde_json::Value;
 use wire::health::DiskState;
 use wire::record::NodeRecord;
-use wire::{ErrorCode, NodeState, Role};
+use wire::{AccountId, NodeName, NodeState, Role};
 
 /// Finds a node by its name or the beginning of its ID.
-pub fn select_node(connection: &mut Connection, name: &str) -> Result<NodeRecord, Failure> {
-    let mut found: Vec<NodeRecord> = connection
-        .nodes()?
-        .into_iter()
-        .filter(|node| node.name == name || node.node.to_string().starts_with(name))
-        .collect();
-    match found.len() {
-        1 => Ok(found.remove(0)),
-        0 => Err(
-            Failure::new(ErrorCode::NodeUnknown, format!("no node '{name}'"))
-                .hint("See: zg node list"),
-        ),
-        _ => {
-            let message = format!("'{name}' matches {} nodes", found.len());
-            Err(Failure::usage(message).hint("See: zg node list"))
+pub fn select_node(connection: &mut Connection, word: &str) -> Result<NodeRecord, Failure> {
+    connection.find_node(word).map_err(|error| {
+        if matches!(error, ClientError::Refused { .. }) {
+            Failure::from(error).hint("See: zg node list")
+        } else {
+            error.into()
         }
-    }
+    })
+}
+
+/// True if `word` stands for the worker of an offer or admission in the ledger when `user` uses it.
+pub fn names_offer(word: &str, user: AccountId, row: &Value) -> bool {
+    // The row may have only a hash of the owner's name, so it is compared with each account that
+    // the word can refer to.
+    let named = word
+        .split_once('/')
+        .and_then(|(owner, _)| AccountId::from_display(owner).ok());
+    let mut owners = named.into_iter().chain([user, AccountId::First]);
+    let owner = owners.find(|owner| row["account"] == name_in_ledger(*owner).to_string());
+
+    let name = row["node"].as_str().unwrap_or_default();
+    row["node_id"] == word
+        || owner.is_some_and(|owner| NodeName { owner, name }.matches(word, user))
 }
 
 pub fn state_word(node: &NodeRecord) -> &'static str {

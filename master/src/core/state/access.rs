@@ -446,6 +446,11 @@ fn check_project_step(
         (ProjectStep::Create(owner), _) if owner != account => {
             Err(needs_operator(account, "create projects for others"))
         }
+        (ProjectStep::Create(_), _) if name.prefix() != Some(account) => {
+            Err(RequestOutcome::not_allowed(format!(
+                "{account} may not create a project {name}: use a name that begins with {account}/"
+            )))
+        }
         (ProjectStep::RemoveMember(member), _) if member == account => Ok(()),
         (ProjectStep::Create(_), _) | (_, None) => Ok(()),
         (_, Some(owner)) => Err(RequestOutcome::not_allowed(format!(

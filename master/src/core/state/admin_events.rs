@@ -163,7 +163,7 @@ fn node_name(state: &State, node: NodeId) -> String {
     state
         .nodes
         .get(&node)
-        .map_or_else(|| node.to_string(), |known| known.name.clone())
+        .map_or_else(|| node.to_string(), wire::record::NodeRecord::full_name)
 }
 
 /// Describes an act on a job, if the job belongs to another account.

@@ -176,7 +176,10 @@ impl State {
                 && self.owner_of_node(node.node).map(Name::of).or(cluster) == Some(seller)
         };
         let is_named = |node: &&NodeRecord| {
-            word.is_empty() || node.name == word || word.parse().ok() == Some(node.node)
+            let name = node.node_name();
+            word.is_empty()
+                || name.matches(word, name.owner)
+                || word.parse().ok() == Some(node.node)
         };
         let found: Vec<&NodeRecord> = self
             .nodes

@@ -84,11 +84,12 @@ impl State {
             .map(|(kind, workers)| (kind, workers.iter().map(|node| &self.nodes[node])))
     }
 
-    /// The workers with this name, each with its kind.
+    /// The workers of all owners that have the name in `NAME` or `OWNER/NAME`, each with its kind.
     pub(crate) fn workers_named(
         &self,
-        name: &str,
+        word: &str,
     ) -> impl Iterator<Item = (&WorkerKind, &NodeRecord)> {
+        let name = word.split_once('/').map_or(word, |(_, name)| name);
         let all = (name.to_owned(), NodeId::NIL)..=(name.to_owned(), NodeId([u8::MAX; 16]));
         self.node_index.worker_names.range(all).map(|(_, node)| {
             let record = &self.nodes[node];

@@ -2,6 +2,9 @@
 //!
 //! A project has an account without a key in the ledger. A protocol of its owner for that account
 //! is its fund.
+//!
+//! A name is never released, so only operators give out plain ones. Any other account creates
+//! projects as `OWNER/NAME`. Projects of release 0.1 keep their plain names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,6 +35,14 @@ impl Projects {
 
     pub fn records(&self) -> impl Iterator<Item = &ProjectRecord> {
         self.by_name.values()
+    }
+
+    /// The name of the project that has this id in the ledger.
+    pub fn name_of(&self, id: Name) -> Option<AccountId> {
+        self.by_name
+            .keys()
+            .copied()
+            .find(|name| Name::of(*name) == id)
     }
 
     /// Refuses a name for a new account or project that a project has, or had.
@@ -112,6 +123,15 @@ impl State {
         owner: AccountId,
         applied: &mut AppliedEntry<'_>,
     ) -> Changed {
+        if let Some(prefix) = name
+            .prefix()
+            .filter(|prefix| *prefix != owner || owner.is_first())
+        {
+            return Err(RequestOutcome::refused(format!(
+                "{owner} cannot own a project {name}: leave out '{prefix}/'"
+            )));
+        }
+
         self.projects.check_free(name)?;
         let is_in_ledger = self
             .ledger

@@ -106,10 +106,10 @@ impl Display for Umask {
 pub struct AccountName(pub AccountId);
 
 impl FromStr for AccountName {
-    type Err = wire::UserNameError;
+    type Err = wire::ProjectNameError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        text.parse().map(Self)
+        AccountId::from_project(text).map(Self)
     }
 }
 

@@ -12,6 +12,7 @@ use crate::ui::words::one_of;
 #[derive(Args)]
 pub struct RemoveCommand {
     /// An account or a project
+    #[arg(value_parser = AccountId::from_project)]
     name: AccountId,
     /// Only the budget in this unit
     #[arg(value_parser = one_of(BudgetUnit::ALL, BudgetUnit::word))]

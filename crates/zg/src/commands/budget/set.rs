@@ -13,6 +13,7 @@ use crate::ui::words::one_of;
 #[command(after_help = "Example:\n  zg budget set ann 1000 cpu-hours --per month")]
 pub struct SetCommand {
     /// An account or a project
+    #[arg(value_parser = AccountId::from_project)]
     name: AccountId,
     /// Number of hours
     #[arg(value_parser = parse_hours)]

@@ -60,9 +60,9 @@ fn text(
     chunks: &[ChunkRecord],
     nodes: &[NodeRecord],
 ) -> String {
-    let names: BTreeMap<NodeId, &str> = nodes
+    let names: BTreeMap<NodeId, String> = nodes
         .iter()
-        .map(|node| (node.node, node.name.as_str()))
+        .map(|node| (node.node, node.full_name()))
         .collect();
 
     let has_running = chunks
@@ -100,7 +100,7 @@ fn text(
 }
 
 /// The cells that every row has. `names` are those of the nodes.
-fn cells(job: &JobRecord, chunk: &ChunkRecord, names: &BTreeMap<NodeId, &str>) -> Vec<String> {
+fn cells(job: &JobRecord, chunk: &ChunkRecord, names: &BTreeMap<NodeId, String>) -> Vec<String> {
     let node = chunk
         .node
         .map_or_else(none, |node: NodeId| match names.get(&node) {

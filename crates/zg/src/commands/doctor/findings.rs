@@ -89,7 +89,7 @@ pub fn of(survey: &Survey) -> Vec<Finding> {
 }
 
 fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeRecord>) -> String {
-    let names: Vec<&str> = nodes.into_iter().map(|node| &*node.name).collect();
+    let names: Vec<String> = nodes.into_iter().map(NodeRecord::full_name).collect();
     match names.len().saturating_sub(NAMES_MAX) {
         0 => names.join(", "),
         more => format!("{} and {more} more", names[..NAMES_MAX].join(", ")),
@@ -226,7 +226,11 @@ fn addresses(survey: &Survey) -> Vec<Finding> {
             .into_iter()
             .filter(|it| is_alive || is_of_name(it));
         own.find_map(|address| {
-            dial_finding(&format!("{} {}", node.role, node.name), address, survey)
+            dial_finding(
+                &format!("{} {}", node.role, node.full_name()),
+                address,
+                survey,
+            )
         })
     };
     survey.listed().iter().filter_map(of_node).collect()
@@ -236,7 +240,7 @@ fn disks(survey: &Survey) -> Vec<Finding> {
     let of_masters = survey.answers().map(|answer| {
         (
             answer.health.node,
-            (&answer.health.name, answer.health.disk),
+            (answer.health.name.clone(), answer.health.disk),
         )
     });
     let nodes = survey
@@ -245,11 +249,11 @@ fn disks(survey: &Survey) -> Vec<Finding> {
         .flat_map(|(_, nodes)| nodes)
         .filter(|node| node.state != NodeState::Lost);
     let all: BTreeMap<_, _> = nodes
-        .map(|node| (node.node, (&node.name, node.health.disk)))
+        .map(|node| (node.node, (node.full_name(), node.health.disk)))
         .chain(of_masters)
         .collect();
 
-    let finding = |(name, disk): (&String, DiskState)| {
+    let finding = |(name, disk): (String, DiskState)| {
         let next = match disk {
             DiskState::Ok => return None,
             DiskState::Full => {

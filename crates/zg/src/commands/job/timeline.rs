@@ -62,7 +62,7 @@ fn trace(job: &JobRecord, chunks: &[ChunkRecord], nodes: &[NodeRecord], now: Wal
         nodes
             .iter()
             .find(|known| known.node == *node)
-            .map_or_else(|| node.to_string(), |known| known.name.clone())
+            .map_or_else(|| node.to_string(), wire::record::NodeRecord::full_name)
     };
     let names = rows.keys().map(|node| {
         json!({

@@ -54,7 +54,7 @@ pub fn revoke(
             let node = nodes
                 .iter()
                 .find(|node| node.public_key == other.key)
-                .map(|node| node.name.clone());
+                .map(wire::record::NodeRecord::full_name);
             others.push(JoinedKey {
                 account: account.account,
                 record: other,

@@ -24,7 +24,8 @@ impl StatementCommand {
 
         let mut connection = context.connect()?;
         let account = account.map_or_else(|| connection.own_account(), Ok)?;
-        let statement = read_statement(&mut connection, account)?;
+        let mut statement = read_statement(&mut connection, account)?;
+        name_projects(&mut connection, &mut statement)?;
 
         context.output.value("statement", statement.clone(), || {
             let section = |field: &str, columns: &[&str]| {
@@ -57,6 +58,20 @@ pub fn read_statement(connection: &mut Connection, account: AccountId) -> Result
     Ok(connection
         .view(&format!("accounts/{}/statement", name_in_ledger(account)))?
         .body)
+}
+
+/// Replaces the ids of projects in the list of locked money by their names, which the ledger does
+/// not have.
+fn name_projects(connection: &mut Connection, statement: &mut Value) -> Result<(), Failure> {
+    let projects = connection.list(wire::query::ListProjects::default())?;
+    for row in statement["locked"].as_array_mut().into_iter().flatten() {
+        let mut names = projects.iter().map(|project| project.name);
+        let funded = names.find(|name| row["for"] == format!("fund of {}", name_in_ledger(*name)));
+        if let Some(name) = funded {
+            row["for"] = format!("fund of {name}").into();
+        }
+    }
+    Ok(())
 }
 
 pub fn items<'a>(statement: &'a Value, field: &str) -> &'a [Value] {

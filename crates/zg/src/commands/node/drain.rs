@@ -59,7 +59,7 @@ impl DrainCommand {
                 || "drained; it can be stopped".into(),
                 |blocker| format!("draining; do not stop it yet: {blocker}"),
             );
-            format!("{} is {state}\n", node.name)
+            format!("{} is {state}\n", node.full_name())
         });
         Ok(0)
     }

@@ -36,7 +36,7 @@ impl InfoCommand {
         value["inputs"] = inputs.as_ref().map_or(Value::Null, shape::inputs);
         context.output.value("node", value, || {
             let mut rows = vec![
-                ("name", printable(node.name.as_bytes())),
+                ("name", printable(node.full_name().as_bytes())),
                 ("id", node.node.to_string()),
                 ("role", node.role.word().to_owned()),
                 ("state", state_word(&node).to_owned()),

@@ -42,7 +42,7 @@ fn row(node: &NodeRecord) -> Vec<String> {
         (false, false, false) => "",
     };
     vec![
-        printable(node.name.as_bytes()),
+        printable(node.full_name().as_bytes()),
         node.role.word().to_owned(),
         state_word(node).to_owned(),
         duty.to_owned(),

@@ -29,9 +29,9 @@ impl RemoveCommand {
             .forget_node(node.node, self.force)
             .map_err(|error| Failure::from(error).hint("See: zg node list"))?;
         let value = json!({"id": node.node.to_string(), "name": node.name});
-        context
-            .output
-            .value("node", value, || format!("{} was removed\n", node.name));
+        context.output.value("node", value, || {
+            format!("{} was removed\n", node.full_name())
+        });
         Ok(0)
     }
 }

@@ -51,7 +51,10 @@ impl RestartCommand {
         for node in nodes {
             let why =
                 if node.role == Role::Worker && (node.state == NodeState::Lost || node.has_left) {
-                    format!("{} is not running: start it on its machine", node.name)
+                    format!(
+                        "{} is not running: start it on its machine",
+                        node.full_name()
+                    )
                 } else {
                     match connection.restart_worker(node.node, node.boot) {
                         Ok(()) => {
@@ -93,7 +96,7 @@ impl RestartCommand {
                 };
                 restarting
                     .iter()
-                    .map(|node| format!("{} {state}\n", node.name))
+                    .map(|node| format!("{} {state}\n", node.full_name()))
                     .collect()
             },
         );
@@ -110,7 +113,7 @@ fn wait_for_boots(connection: &mut Connection, workers: &[NodeRecord]) -> Result
         std::thread::sleep(POLL_INTERVAL);
         let nodes = connection.nodes()?;
         left.retain(|worker| {
-            let failure = |why| Some(format!("{} {why}", worker.name));
+            let failure = |why| Some(format!("{} {why}", worker.full_name()));
             failures.extend(
                 match nodes
                     .iter()

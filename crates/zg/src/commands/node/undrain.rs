@@ -25,7 +25,7 @@ impl UndrainCommand {
             .map_err(|error| Failure::from(error).hint("See: zg node list"))?;
         let value = json!({"id": node.node.to_string(), "name": node.name, "state": "up"});
         context.output.value("node", value, || {
-            format!("{} is back in service\n", node.name)
+            format!("{} is back in service\n", node.full_name())
         });
         Ok(0)
     }

@@ -4,6 +4,7 @@ use clap::Args;
 use client::report::Failure;
 use terminal::context::{CommandResult, Context};
 use wire::AccountId;
+use wire::query::GetOwnAccount;
 use wire::usage::ProjectStep;
 
 use super::info::print_project;
@@ -11,7 +12,8 @@ use super::info::print_project;
 /// Create a project; its members charge jobs to it with --project
 #[derive(Args)]
 pub struct AddCommand {
-    /// Its name, which no account has
+    /// Its name; unless you are an operator, others know it as YOUR-ACCOUNT/NAME
+    #[arg(value_parser = AccountId::from_project)]
     name: AccountId,
     /// Other accounts that may charge it
     #[arg(long = "member", value_name = "ACCOUNT", value_delimiter = ',')]
@@ -31,7 +33,15 @@ impl AddCommand {
             owner,
         } = self;
 
-        let owner = owner.map_or_else(|| connection.own_account(), Ok)?;
+        let own = connection.ask(&GetOwnAccount)?;
+        let owner = owner.unwrap_or(own.account);
+        let name = if own.is_operator() || name.prefix().is_some() {
+            name
+        } else {
+            let full_name = own.account.project(name);
+            full_name.map_err(|error| Failure::usage(error.to_string()))?
+        };
+
         connection.change_project(name, ProjectStep::Create(owner))?;
         for member in members {
             connection

@@ -10,7 +10,7 @@ use wire::AccountId;
 
 use super::info::{find_project, offers_to, print_project};
 use crate::commands::ledger::contracts::signing_account::perform;
-use crate::ui::json_text::plain;
+use crate::ui::nodes::names_offer;
 
 /// Let a worker that is offered to a project run its jobs, and see their inputs
 #[derive(Args)]
@@ -26,7 +26,8 @@ impl AdmitCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
-        let Self { worker, cpus } = self;
+        let Self { mut worker, cpus } = self;
+        worker.name = connection.full_project_name(worker.name)?;
 
         let offers = offers_to(connection, worker.name)?;
         let mut arguments = worker.arguments(connection, &offers, "is offered to")?;
@@ -39,8 +40,9 @@ impl AdmitCommand {
 #[derive(Args)]
 pub struct OfferedWorker {
     /// The project
+    #[arg(value_parser = AccountId::from_project)]
     pub name: AccountId,
-    /// Name or node_id of the worker; ACCOUNT/NAME if several accounts have such a worker
+    /// OWNER/NAME or node_id of the worker
     node: String,
 }
 
@@ -66,15 +68,7 @@ impl OfferedWorker {
                 .hint("Give it one: zg project fund"));
         }
 
-        let is_named = |row: &&Value| {
-            let own = plain(&row["node"]);
-            [
-                plain(&row["node_id"]),
-                format!("{}/{own}", plain(&row["account"])),
-                own,
-            ]
-            .contains(node)
-        };
+        let is_named = |row: &&Value| names_offer(node, owner, row);
         match rows.iter().filter(is_named).collect::<Vec<_>>()[..] {
             [row] => Ok(json!({
                 "worker": row["account"],
@@ -83,12 +77,16 @@ impl OfferedWorker {
             })),
             [] => {
                 let message = format!("no worker '{node}' {relation} project {name}");
-                Err(Failure::new(wire::ErrorCode::NodeUnknown, message)
-                    .hint(format!("See: zg project info {name}")))
+                Err(
+                    Failure::new(wire::ErrorCode::NodeUnknown, message).hint(format!(
+                        "The worker of another account is OWNER/NAME. See: zg project info {name}"
+                    )),
+                )
             }
             _ => Err(
-                Failure::usage(format!("several workers are called '{node}'"))
-                    .hint("Use ACCOUNT/NAME, or its node_id"),
+                Failure::usage(format!("several workers are called '{node}'")).hint(format!(
+                    "Use its node_id. See: zg --json project info {name}"
+                )),
             ),
         }
     }

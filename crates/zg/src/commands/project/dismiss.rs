@@ -19,7 +19,8 @@ impl DismissCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
-        let Self { worker } = self;
+        let Self { mut worker } = self;
+        worker.name = connection.full_project_name(worker.name)?;
 
         let admitted = connection
             .fund_of(worker.name)?

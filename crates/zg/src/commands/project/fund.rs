@@ -17,6 +17,7 @@ use crate::commands::ledger::contracts::signing_account::perform;
 #[command(after_help = "Example:\n  zg project fund primes '50 ZIG' --pay '1 ZIG/cpu-hour'")]
 pub struct FundCommand {
     /// The project
+    #[arg(value_parser = AccountId::from_project)]
     name: AccountId,
     /// Money to lock, e.g. '50 ZIG'
     amount: String,
@@ -28,9 +29,10 @@ impl FundCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
+        let name = connection.full_project_name(self.name)?;
 
-        fund(connection, self.name, &self.amount, self.terms)?;
-        print_project(connection, output, self.name)
+        fund(connection, name, &self.amount, self.terms)?;
+        print_project(connection, output, name)
     }
 }
 

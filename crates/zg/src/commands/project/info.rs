@@ -16,12 +16,15 @@ use crate::ui::json_text::{self, plain};
 #[derive(Args)]
 pub struct InfoCommand {
     /// The project
+    #[arg(value_parser = AccountId::from_project)]
     name: AccountId,
 }
 
 impl InfoCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
-        print_project(&mut context.connect()?, &context.output, self.name)
+        let connection = &mut context.connect()?;
+        let name = connection.full_project_name(self.name)?;
+        print_project(connection, &context.output, name)
     }
 }
 

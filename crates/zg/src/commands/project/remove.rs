@@ -9,13 +9,14 @@ use wire::usage::ProjectStep;
 #[derive(Args)]
 pub struct RemoveCommand {
     /// The project
+    #[arg(value_parser = AccountId::from_project)]
     name: AccountId,
 }
 
 impl RemoveCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
-        let Self { name } = self;
+        let name = connection.full_project_name(self.name)?;
 
         connection.change_project(name, ProjectStep::Remove)?;
         context

@@ -11,6 +11,7 @@ use super::info::print_project;
 #[derive(Args)]
 pub struct RemoveMemberCommand {
     /// The project
+    #[arg(value_parser = AccountId::from_project)]
     name: AccountId,
     /// Name of the account
     account: AccountId,
@@ -20,8 +21,9 @@ impl RemoveMemberCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
+        let name = connection.full_project_name(self.name)?;
 
-        connection.change_project(self.name, ProjectStep::RemoveMember(self.account))?;
-        print_project(connection, output, self.name)
+        connection.change_project(name, ProjectStep::RemoveMember(self.account))?;
+        print_project(connection, output, name)
     }
 }

@@ -306,7 +306,7 @@ fn free_name(state: &State, role: Role) -> String {
     let numbered = (2..).map(|number| format!("{first}{number}"));
     std::iter::once(first.clone())
         .chain(numbered)
-        .find(|name| state.nodes.values().all(|node| node.name != *name))
+        .find(|name| state.nodes.values().all(|node| node.full_name() != *name))
         .expect("there are enough numbers")
 }
 
@@ -319,7 +319,7 @@ fn key_rows(state: &State) -> Vec<Vec<String>> {
                 .nodes
                 .values()
                 .find(|node| node.public_key == key.key)
-                .map(|node| node.name.clone());
+                .map(wire::record::NodeRecord::full_name);
             let held_by = node.unwrap_or_else(|| key.role.to_string());
             vec![
                 account.account.to_string(),

@@ -23,7 +23,7 @@ use crate::ui::nodes::select_node;
 pub struct SetCommand {
     /// Name of the secret, and of its variable
     name: String,
-    /// Worker of another account that may get the value; can be repeated
+    /// Worker of another account that may get the value, as OWNER/NAME; can be repeated
     #[arg(long, value_name = "NODE")]
     allow_node: Vec<String>,
 }

@@ -21,7 +21,7 @@ use super::list::summary;
 use super::remove::stop;
 use crate::commands::ledger::contracts::signing_account::perform;
 use crate::ui::json_text::plain;
-use crate::ui::nodes::state_word;
+use crate::ui::nodes::{names_offer, state_word};
 
 /// The longest wait for the container's port.
 const START_TIME_MAX: Duration = Duration::from_secs(120);
@@ -62,8 +62,8 @@ pub struct RunCommand {
     /// Give the container a secret of yours as a variable; the owner of the node can read it
     #[arg(long, value_name = "NAME")]
     secret: Vec<String>,
-    /// Name or node_id of an offered node; required for the node of another account [default: the
-    /// cheapest]
+    /// Name or node_id of an offered node; OWNER/NAME for that of another account [default: the
+    /// cheapest that is yours or the cluster's]
     #[arg(long)]
     node: Option<String>,
     /// The command [default: the image's own]
@@ -158,7 +158,7 @@ impl RunCommand {
                 .any(|node| offer["node_uuid"] == node.node.to_string())
         };
         let is_wanted = |offer: &Value| match &self.node {
-            Some(word) => offer["node"] == **word || offer["node_id"] == **word,
+            Some(word) => names_offer(word, account, offer),
             None => offer["account"] == own || offer["account"] == cluster,
         };
 
@@ -195,7 +195,10 @@ impl RunCommand {
         let offered = connection.view_all(&format!("market/workers?account={own}"))?;
         let unoffered = workers.iter().find(|node| {
             node.account.unwrap_or_default() == account
-                && self.node.as_ref().is_none_or(|word| node.name == *word)
+                && self
+                    .node
+                    .as_ref()
+                    .is_none_or(|word| node.node_name().matches(word, account))
                 && u64::from(node.cpus_milli / 1_000) >= self.cpus
                 && node.memory >= self.mem
                 && offered
@@ -204,7 +207,7 @@ impl RunCommand {
         });
         let Some(node) = unoffered else {
             let message = "no node that is offered to you is up, runs containers and has room for this service";
-            let hint = "See zg ledger market workers, and name a node with --node. Its owner offers it with: zg node offer";
+            let hint = "See zg ledger market workers, and name a node with --node OWNER/NAME. Its owner offers it with: zg node offer";
             return Err(Failure::new(ErrorCode::Impossible, message).hint(hint));
         };
 

@@ -162,6 +162,11 @@ impl AccountDirectory {
                 "'{account}' is reserved for the cluster: choose another name"
             ));
         }
+        if account.prefix().is_some() {
+            return refuse(format!(
+                "'{account}' is the name of a project: choose a user name without '/'"
+            ));
+        }
         if self.removed.contains(&account) {
             return refuse("this name belonged to a removed account: choose another name");
         }

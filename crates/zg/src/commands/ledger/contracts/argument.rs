@@ -198,13 +198,13 @@ impl CommandSpec {
     }
 }
 
-/// Replaces user names by the ids of their accounts in the ledger.
+/// Replaces the names of users and projects by their ids in the ledger.
 fn replace_user_names(value: &mut Value) {
     if let Value::Array(items) = value {
         for item in items {
             replace_user_names(item);
         }
-    } else if let Some(Ok(account)) = value.as_str().map(str::parse) {
+    } else if let Some(Ok(account)) = value.as_str().map(wire::AccountId::from_project) {
         *value = Name::of(account).to_string().into();
     }
 }
