@@ -259,7 +259,14 @@ fn describe_offer(connection: &mut Connection, seller: Name, index: &Value) -> O
     let offers = connection.view_all(&path).ok()?;
     let offer = offers.iter().find(|offer| offer["index"] == *index)?;
 
-    let buyers: Vec<String> = offer["to"].as_array()?.iter().map(plain).collect();
+    // The ledger has only a hash of the name of an account's project.
+    let projects = connection.list(wire::query::ListProjects::default()).ok()?;
+    let mut buyers = Vec::new();
+    for id in offer["to"].as_array()?.iter().map(plain) {
+        let mut names = projects.iter().map(|project| project.name);
+        let project = names.find(|name| Name::of(*name).to_string() == id);
+        buyers.push(project.map_or(id, |name| name.to_string()));
+    }
     let buyers = if buyers.is_empty() {
         "everybody".into()
     } else {
