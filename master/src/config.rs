@@ -235,6 +235,10 @@ pub struct Timings {
     /// Silence after which a worker may be declared lost.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub grace_ms: Duration,
+    /// Silence after which the runs of a worker are given up if they work on the machine's paths or
+    /// may not be repeated. Other runs wait a tenth of their age, between `grace_ms` and this.
+    #[serde(deserialize_with = "node::settings::milliseconds")]
+    pub give_up_ms: Duration,
     /// Silence after which another load balancer becomes primary.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub load_balancer_silence_ms: Duration,
@@ -266,6 +270,7 @@ impl Default for Timings {
         Self {
             tick_ms: Duration::from_millis(30),
             grace_ms: Duration::from_secs(5),
+            give_up_ms: Duration::from_secs(300),
             load_balancer_silence_ms: Duration::from_millis(600),
             epoch_hold_down_ms: Duration::from_secs(3),
             watch_hold_ms: Duration::from_secs(1),

@@ -107,6 +107,7 @@ fn word(event: &LogEvent<'_>) -> String {
         LogEvent::JobEnded { state, at, .. } => format!("job {state} at {}", at.0),
         LogEvent::EpochGranted { epoch, .. } => format!("epoch {epoch}"),
         LogEvent::NodeRegistered { node } => format!("registered {}", node.name),
+        LogEvent::ChunksLeased { range, .. } => format!("leased {}", range.first),
         LogEvent::JobSnapshot { .. } => "snapshot".into(),
         LogEvent::JobPlaced {
             nodes,
@@ -399,7 +400,7 @@ fn a_loss_that_a_run_has_survived_is_forgiven_once() {
         },
         ..a_spec(1)
     });
-    let survived = |attempt| master::core::entry::survived_frame(&[an_item(J1, 0, 1, attempt)]);
+    let survived = |attempt| master::core::entry::survived_frame(W1, &[an_item(J1, 0, 1, attempt)]);
     for attempt in 1..=2 {
         replica.one(lost(
             1,
@@ -408,11 +409,8 @@ fn a_loss_that_a_run_has_survived_is_forgiven_once() {
             &[an_item(J1, 0, 1, attempt)],
         ));
     }
-    assert_eq!(
-        replica.one(survived(3)).0,
-        changed(0),
-        "this run started after the loss"
-    );
+    replica.one(survived(3));
+    assert_eq!(replica.state_of(0).2, 2, "this run started after the loss");
     assert_eq!(replica.one(survived(2)).0, changed(1));
     assert_eq!(replica.one(survived(2)).0, changed(0));
     assert_eq!(replica.state_of(0), (None, 3, 1));

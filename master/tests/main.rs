@@ -12,6 +12,7 @@ mod group;
 mod guests;
 mod interplay;
 mod leader;
+mod leases;
 mod ledger;
 mod limits;
 mod membership;

@@ -287,7 +287,7 @@ fn chunk_records_contain_start_and_cancel_times() {
             .collect::<Vec<_>>()
     };
 
-    use ChunkState::{Canceled, Running, Waiting};
+    use ChunkState::{Canceled, Running, Stopping, Waiting};
     let waiting = (Waiting, nobody, 0, 0);
     assert_eq!(
         answers(&mut master),
@@ -307,6 +307,10 @@ fn chunk_records_contain_start_and_cancel_times() {
     let canceled_at = WALL + master.now.0;
     master.receives(CLIENT_PEER, cancel(2, J1, 0, 3));
     master.wait(Duration::from_millis(50));
+    assert_eq!(answers(&mut master)[1], (Stopping, W1, started_at, 0));
+
+    // The workers never report, so their runs are given up.
+    master.wait(Duration::from_secs(6));
     let expected = [
         (Canceled, nobody, 0, 0),
         (Canceled, W1, started_at, canceled_at),
@@ -373,7 +377,11 @@ fn running_chunks_of_a_worker_are_listed() {
         W1_PEER,
         heartbeat_running(W1, boot(1), &items, &[Duration::from_secs(6); 4]),
     );
-    assert_eq!(answers(&mut master, W1), [(J2, 4), (J1, 1)]);
+    assert_eq!(
+        answers(&mut master, W1),
+        [(J2, 4), (J1, 2), (J1, 1)],
+        "the lost run has survived"
+    );
 }
 
 #[test]

@@ -23,6 +23,7 @@ mod hostile;
 mod identity;
 mod inputs;
 mod jobs;
+mod leases;
 mod lifecycle;
 mod market;
 mod members;

@@ -62,7 +62,7 @@ pub enum LogEvent<'a> {
         wait_ms: u64,
         ranges: Vec<ChunkRange>,
     },
-    /// Every chunk of the job has ended.
+    /// Every chunk of the job has ended, and none is stopping.
     #[bilrost(tag(5), message)]
     JobEnded {
         job: JobId,
@@ -98,6 +98,16 @@ pub enum LogEvent<'a> {
     /// The limits of accounts or the pools of the cluster have changed.
     #[bilrost(tag(13), message)]
     QuotasChanged { quotas: Quotas },
+    /// This boot of a worker holds the lease of these chunks, so no other worker can start them.
+    /// Only load balancers get this event.
+    #[bilrost(tag(14), message)]
+    ChunksLeased {
+        job: JobId,
+        worker: NodeId,
+        boot: BootNonce,
+        attempt: u32,
+        range: ChunkRange,
+    },
     /// Snapshots only: a job that has not ended. `ended` has a set of chunks for each terminal
     /// state, `attempts` the attempts other than 1, and `blocked` the set of chunks that wait for
     /// other jobs.
@@ -115,7 +125,7 @@ pub enum LogEvent<'a> {
     },
 }
 
-choice_record!(LogEvent<'a>, 1 - 13);
+choice_record!(LogEvent<'a>, 1 - 14);
 
 impl<'a> LogEvent<'a> {
     /// Appends the event as a string.
@@ -135,6 +145,7 @@ impl<'a> LogEvent<'a> {
             LogEvent::JobSnapshot { frame, .. } => submitted_job(frame),
             LogEvent::ChunksEnded { job, .. }
             | LogEvent::HolderFreed { job, .. }
+            | LogEvent::ChunksLeased { job, .. }
             | LogEvent::ChunksWaiting { job, .. }
             | LogEvent::ChunksReleased { job, .. }
             | LogEvent::JobChanged { job, .. }
@@ -200,6 +211,13 @@ mod tests {
                 attempt: 2,
                 wait_ms: 9,
                 ranges: ranges.clone(),
+            },
+            LogEvent::ChunksLeased {
+                job,
+                worker: node,
+                boot: BootNonce(7),
+                attempt: 2,
+                range: ranges[0],
             },
             LogEvent::ChunksReleased { job, ranges },
             LogEvent::JobChanged {

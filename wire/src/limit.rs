@@ -58,6 +58,10 @@ pub const RESULT_RUNS_MAX: usize = 1024;
 pub const RESULTS_MAX: usize = 4096;
 /// Maximum size of one batch of results, in bytes.
 pub const RESULT_BATCH_SIZE_MAX: usize = 256 * KIB;
+/// Maximum chunks that one `lease_request` can ask to start.
+pub const LEASES_PER_REQUEST_MAX: usize = crate::credit::SLOTS_MAX as usize;
+/// A worker that holds this many leased or stopping chunks is granted no more.
+pub const HELD_CHUNKS_MAX: usize = 65_536;
 /// Maximum chunks in one segment.
 pub const SEGMENT_CHUNKS_MAX: u32 = 65_536;
 

@@ -178,6 +178,8 @@ messages! {
         seal_key: Hash;
         /// The generation of the cluster: see `RestoreRecord`.
         generation: u64;
+        /// The masters answer `lease_request`. Those of 0.1.0 do not, so chunks run without a lease.
+        has_leases: bool;
     } body "A record with the `NodeRecord`s of all masters, load balancers and storage nodes, then the public keys that may connect. Each has: key, node uuid, u64 account, u8 role (0 = the key is revoked)."
 
     /// Lists all chunks that a worker holds. The worker sends it to a load balancer when it connects, when it sees a newer epoch, and in answer to `inventory_request`.
@@ -289,6 +291,8 @@ messages! {
         generation: u64;
         /// The receiver is a worker that must finish its running chunks, and then start the installed program.
         must_restart: bool;
+        /// The receiver is a worker that the log names as the holder of chunks. It must send a `lease_request`.
+        is_holder: bool;
     } body "None."
 
     /// Submits a job. Its uuid makes retries safe: a repeated submit is the same job.
@@ -707,6 +711,24 @@ messages! {
     67 SwitchBuild "switch_build" from [Client] min 33 {
         request: u64;
     } body "The name of the build, in ASCII."
+
+    /// Asks for the right to start leased chunks, and renews the lease of those that the worker holds. The log releases the worker's chunks that are not listed. Answered by `lease_reply`.
+    68 LeaseRequest "lease_request" from [Worker] min 45 {
+        /// The worker's `CLOCK_BOOTTIME` at sending, in microseconds. It rises with each request of a boot.
+        request: u64;
+        boot: BootNonce;
+        num_items: u32;
+    } body "`num_items` chunk items. Those in the state queued are to be started; all others are to be kept."
+
+    /// Lists the leased chunks that a worker holds. It must kill its other leased runs.
+    69 LeaseReply "lease_reply" from [Master] min 53 {
+        request: u64;
+        /// Boot of the worker.
+        boot: BootNonce;
+        /// The chunks may run for this long after the request was sent.
+        lease_ms: u64;
+        num_items: u32;
+    } body "`num_items` chunk items."
 }
 
 inbound! {
@@ -715,7 +737,7 @@ inbound! {
         WorkerStatus FileRequest Error NodeHello Lost LoadBalancerHeartbeat SubmitJob CancelJob RecordFile Query Watch
         ChangeMaster DropFiles PinFile ForgetJob ChangeNode LedgerCommand ReadOutput OutputRead ChangeAccess ShareJob
         ChangeJob SubmitGraph RequeueChunk ChunkRequeued SessionRequest SessionReply AdoptResults ExplainJob
-        JobExplained SignalChunk ChunkSignaled SwitchBuild
+        JobExplained SignalChunk ChunkSignaled SwitchBuild LeaseRequest
     }
 }
 
@@ -738,7 +760,7 @@ inbound! {
     /// The messages that a worker accepts.
     ToWorker Worker {
         WorkerRequest FileRequest Error NodeWelcome InventoryRequest Retract Kill ResultConfirmed LeaderHeartbeat
-        ReadOutput Answer RequeueChunk SessionRequest SignalChunk
+        ReadOutput Answer RequeueChunk SessionRequest SignalChunk LeaseReply
     }
 }
 

@@ -72,32 +72,32 @@ numbered!(
 );
 
 numbered!(
-    /// The state of a chunk.
+    /// The state of a chunk. `Stopping` = it was canceled or aborted, and its run is not yet known to be gone.
     ChunkState: u8 { Waiting = 0 "waiting", Running = 1 "running", Finished = 2 "finished", Failed = 3 "failed",
-        Canceled = 4 "canceled", Aborted = 5 "aborted" }
+        Canceled = 4 "canceled", Aborted = 5 "aborted", Stopping = 6 "stopping" }
 );
 
 impl ChunkState {
     /// True if a chunk never leaves this state.
     pub fn is_terminal(self) -> bool {
         match self {
-            Self::Waiting | Self::Running => false,
+            Self::Waiting | Self::Running | Self::Stopping => false,
             Self::Finished | Self::Failed | Self::Canceled | Self::Aborted => true,
         }
     }
 }
 
 numbered!(
-    /// The state of a job: `waiting` while all its chunks wait, `running` until all have ended, then the first of
-    /// canceled, aborted, failed and finished that applies to any chunk.
+    /// The state of a job: `waiting` while all its chunks wait, `running` while any waits or runs, `stopping` while
+    /// any stops, then the first of canceled, aborted, failed and finished that applies to any chunk.
     JobState: u8 { Waiting = 0 "waiting", Running = 1 "running", Finished = 2 "finished", Failed = 3 "failed",
-        Canceled = 4 "canceled", Aborted = 5 "aborted" }
+        Canceled = 4 "canceled", Aborted = 5 "aborted", Stopping = 6 "stopping" }
 );
 
 impl JobState {
     pub fn is_terminal(self) -> bool {
         match self {
-            Self::Waiting | Self::Running => false,
+            Self::Waiting | Self::Running | Self::Stopping => false,
             Self::Finished | Self::Failed | Self::Canceled | Self::Aborted => true,
         }
     }

@@ -51,6 +51,8 @@ const CONFIRMATION_WAIT: Duration = Duration::from_secs(1);
 const UPLOAD_WAIT: Duration = Duration::from_secs(30);
 /// How long to wait for outgoing messages at exit.
 const LINGER: Duration = Duration::from_millis(200);
+/// Smaller changes of the offset between the clocks are not reported to the core.
+const CLOCK_ERROR_MAX_US: u64 = 10_000;
 
 /// An error that ends the worker. It is only printed.
 pub type ShellError = Box<dyn std::error::Error>;
@@ -176,6 +178,8 @@ struct Shell {
     clock: Clock,
     /// Time at the start of this turn of the loop.
     now: Instant,
+    /// The last `Event::ClockOffset`.
+    clock_offset_us: i64,
     /// Load balancers listed in the settings.
     fixed: Vec<ServerAddress>,
     connections: BTreeMap<PeerId, LoadBalancerConnection>,
@@ -261,7 +265,7 @@ impl Shell {
         .min();
         self.endpoint
             .wait_with(deadline, Some(self.runs.slots.as_fd()));
-        self.now = self.clock.now();
+        self.read_clocks()?;
 
         // This comes before all timers, which would release the results that the signal puts in
         // doubt.
@@ -302,6 +306,20 @@ impl Shell {
         self.step(Event::Tick {
             at: self.clock.wall(),
         })
+    }
+
+    /// Sets the time of this turn, and reports if the machine was suspended.
+    fn read_clocks(&mut self) -> Result<(), ShellError> {
+        // In this order, a delay between the two readings can only shorten a lease.
+        let boot_time = sandbox::boot_time_us();
+        self.now = self.clock.now();
+
+        let offset_us = boot_time.cast_signed() - self.now.0.cast_signed();
+        if offset_us.abs_diff(self.clock_offset_us) <= CLOCK_ERROR_MAX_US {
+            return Ok(());
+        }
+        self.clock_offset_us = offset_us;
+        self.step(Event::ClockOffset { offset_us })
     }
 
     /// Reports newly established connections to the core.
@@ -441,6 +459,7 @@ impl Shell {
                 cpus,
                 cpus_milli,
                 gpus,
+                lease_end,
             } => {
                 let run = ChunkRun::new(run, self.details(job), chunk, attempt);
                 let run = ChunkRun {
@@ -449,8 +468,13 @@ impl Shell {
                     gpus,
                     ..run
                 };
-                self.start(slot, run, cpus);
+                self.start(slot, run, cpus, lease_end);
             }
+            Action::Renew {
+                slot,
+                run,
+                lease_end,
+            } => self.runs.slots.at(slot).renew(run, lease_end),
             Action::StartAgain { slot, run: _ } => self.try_start(slot),
             Action::Save {
                 slot,

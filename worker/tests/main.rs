@@ -2,6 +2,7 @@
 
 mod assignment;
 mod credit;
+mod lease;
 mod life;
 mod registration;
 mod result;

@@ -138,6 +138,7 @@ pub fn cause(chunk: &ChunkRecord) -> Option<&'static str> {
         (
             ChunkState::Waiting
             | ChunkState::Running
+            | ChunkState::Stopping
             | ChunkState::Finished
             | ChunkState::Canceled
             | ChunkState::Aborted,

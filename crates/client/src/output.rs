@@ -343,6 +343,7 @@ impl Connection {
         match chunk.state {
             ChunkState::Waiting => return Ok(ReadOutcome::UpToDate),
             ChunkState::Running => return Ok(ReadOutcome::NoAnswer),
+            ChunkState::Stopping => return Ok(ReadOutcome::UpToDate),
             ChunkState::Finished
             | ChunkState::Failed
             | ChunkState::Canceled

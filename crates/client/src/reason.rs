@@ -17,8 +17,8 @@ use crate::{ClientError, Connection};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WaitReason {
     /// `dependency`, `copies`, `held`, `begin`, `fund`, `cap`, `max_fails`, `no_worker`,
-    /// `resources`, `limit`, `pool`, `allocation`, `priority`, `reserved`, `paused`, `retry` or
-    /// `unknown`.
+    /// `resources`, `limit`, `pool`, `allocation`, `priority`, `reserved`, `paused`, `retry`,
+    /// `stopping` or `unknown`.
     pub code: &'static str,
     pub text: String,
     /// The answer of the primary load balancer, if it was asked.
@@ -231,6 +231,13 @@ impl Connection {
 pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
     if job.state.is_terminal() {
         abort_reason(job)
+    } else if job.state == JobState::Stopping {
+        let text = format!(
+            "its programs are not yet known to be gone. They have their --grace to end, and those of \
+             a silent worker are given up after a wait. See: zg chunk list {}",
+            job.number
+        );
+        Some(WaitReason::new("stopping", text))
     } else if job.counts.waiting == 0 {
         None
     } else {

@@ -244,9 +244,10 @@ pub struct JobRequest {
     /// Failures to retry: exit, exit=CODE, signal, oom, timeout, input_missing [default: all]
     #[arg(long, value_name = "CAUSES", help_heading = FAILURES)]
     pub retry_on: Option<Causes>,
-    /// Fail a chunk after it has lost its worker this many times [default: 3]
+    /// Fail a chunk after it has lost its worker this many times; with 0, also if its worker is stopped
+    /// [default: 3]
     #[arg(long, value_name = "N", help_heading = FAILURES)]
-    pub crash_limit: Option<Count<1>>,
+    pub crash_limit: Option<Count>,
     /// Abort the job when more than N chunks have failed
     #[arg(long, value_name = "N", help_heading = FAILURES)]
     pub max_fails: Option<Count>,

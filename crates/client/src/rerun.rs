@@ -49,6 +49,11 @@ impl Connection {
         }
         first.start_at_once();
         self.wait_for_results(&mut first, job)?;
+        // Its canceled runs may still work on the same paths.
+        if job.counts.stopping > 0 && first.spec.shares_paths() {
+            let stopped = wire::job::Dependency::on(wire::DependencyKind::Any, job.job);
+            first.spec.start.after.push(stopped);
+        }
 
         let mut jobs = vec![Replacement {
             old: job.clone(),

@@ -14,7 +14,9 @@ use crate::{ClientError, Connection, GraphDraft, JobDraft, Resumption, Submitted
 /// Why a job cannot take over the results of an earlier one.
 #[derive(Debug, thiserror::Error)]
 pub enum NotResumable {
-    #[error("it has not ended. Wait for it, or stop it: zg job cancel {number}")]
+    #[error(
+        "it has not ended. Wait for it (zg job wait {number}), or stop it: zg job cancel {number}"
+    )]
     NotEnded { number: u64 },
     #[error("it belongs to another account")]
     OtherOwner,

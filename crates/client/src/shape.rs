@@ -25,7 +25,7 @@ pub use object::*;
 /// The exit code of `zg job wait` for an ended job: 1 if a chunk did not finish.
 pub fn job_exit(job: &JobRecord) -> Option<u8> {
     match job.state {
-        JobState::Waiting | JobState::Running => None,
+        JobState::Waiting | JobState::Running | JobState::Stopping => None,
         JobState::Finished => Some(0),
         JobState::Failed | JobState::Canceled | JobState::Aborted => Some(1),
     }
@@ -54,6 +54,7 @@ pub fn job(job: &JobRecord) -> JobJson {
             canceled: counts.canceled,
             aborted: counts.aborted,
             killed: counts.killed,
+            stopping: counts.stopping,
         },
         submitted_at: time(job.submitted_at),
         started_at: job.started_at.and_then(time),
@@ -529,6 +530,7 @@ mod tests {
         assert!(documented.iter().all(|key| keys(&value).contains(key)));
         let counts = [
             "total", "waiting", "running", "finished", "failed", "canceled", "aborted", "killed",
+            "stopping",
         ];
         assert_eq!(keys(&value["chunks"]), counts);
         assert_eq!(value["chunks"]["total"], 6);

@@ -81,6 +81,12 @@ impl Progress {
         }
     }
 
+    /// True if no detail is queued or running. The programs of killed ones may still be stopping.
+    fn is_over(&self) -> bool {
+        let [queued, running, ..] = self.counts;
+        queued + running == 0
+    }
+
     fn status(&self) -> &'static str {
         let [queued, running, _, error, canceled, killed] = self.counts;
         match () {
@@ -217,7 +223,7 @@ impl Connection {
     pub fn stop_result(&mut self, id: &str, how: TaskStop) -> Result<Value, ClientError> {
         let run = self.run_of(id)?;
         let progress = self.progress(&run)?;
-        if progress.ended_us != 0 {
+        if progress.is_over() {
             return refused(
                 "result_finished",
                 format!("result {id} is {}", progress.status()),
@@ -394,7 +400,7 @@ fn detail_json(
     let has_started = chunk.started_at.is_some();
     let status = match chunk.state {
         ChunkState::Waiting => 0,
-        ChunkState::Running => 1,
+        ChunkState::Running | ChunkState::Stopping => 1,
         ChunkState::Finished => 2,
         ChunkState::Failed => 3,
         ChunkState::Canceled if has_started => 5,

@@ -197,7 +197,8 @@ fn flags_and_json_accept_the_same_values_and_refuse_the_others_with_the_same_tex
             }
         }
     }
-    let cases = "mem=4 time_limit=0s save_every=0s crash_limit=0 redundancy=1 output=/etc/passwd output=../x output=[";
+    let cases =
+        "mem=4 time_limit=0s save_every=0s redundancy=1 output=/etc/passwd output=../x output=[";
     for case in cases.split(' ') {
         assert!(refused.iter().any(|it| it == case), "{case} is accepted");
     }

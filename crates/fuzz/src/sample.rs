@@ -23,6 +23,7 @@ pub fn frames() -> Vec<Vec<u8>> {
     for more in [
         dispatch::worker_statuses(),
         dispatch::worker_inventories(),
+        dispatch::leases(),
         dispatch::balancer_messages(),
         master::master_messages(),
         query::queries(),

@@ -218,6 +218,7 @@ fn task(job: &JobRecord, chunk: &ChunkRecord) -> Value {
     let state = match chunk.state {
         ChunkState::Waiting => "TASK_STAGING",
         ChunkState::Running => "TASK_RUNNING",
+        ChunkState::Stopping => "TASK_KILLING",
         ChunkState::Finished => "TASK_FINISHED",
         ChunkState::Failed => "TASK_FAILED",
         ChunkState::Canceled | ChunkState::Aborted => "TASK_KILLED",

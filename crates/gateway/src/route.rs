@@ -48,7 +48,7 @@ const JOB_KEY: ApiField = optional(
 );
 const CHUNK_NUMBER: ApiField = required("n", NUMBER, "Number of the chunk in the array");
 const CHUNK_STATE: FieldType = Word(&[
-    "waiting", "running", "finished", "failed", "canceled", "aborted",
+    "waiting", "running", "finished", "failed", "canceled", "aborted", "stopping",
 ]);
 const STATE: ApiField = optional("state", CHUNK_STATE, "Only the chunks in this state");
 const ADDRESS: ApiField = required(
@@ -171,7 +171,7 @@ static JOBS: &[Route] = &[
     get(
         "get_chunk_states",
         "/api/v1/jobs/{id}/states",
-        "Get the states of all chunks, one byte each: 0 waiting, 1 running, 2 finished, 3 failed, 4 canceled, 5 aborted",
+        "Get the states of all chunks, one byte each: 0 waiting, 1 running, 2 finished, 3 failed, 4 canceled, 5 aborted, 6 stopping",
         jobs::states,
     )
     .parameters(&[JOB_ID])

@@ -71,6 +71,7 @@ impl SlotEvent {
             SlotReport::Ready
             | SlotReport::Started { .. }
             | SlotReport::Joined { .. }
+            | SlotReport::Interrupted { .. }
             | SlotReport::Signaled => false,
             SlotReport::Exited { .. } | SlotReport::Failed { .. } | SlotReport::Packed { .. } => {
                 true
@@ -237,6 +238,11 @@ impl SlotLink {
         );
     }
 
+    /// Moves the end of a run's lease. See `StartProgram::lease_end`.
+    pub fn renew(&mut self, run: u64, lease_end: u64) {
+        self.send_if_unfinished(run, &SlotCommand::Renew { run, lease_end });
+    }
+
     /// Sends SIGKILL to all processes of a run. Its report follows when none is left.
     pub fn kill(&mut self, run: u64) {
         self.send_if_unfinished(run, &SlotCommand::Kill { run });
@@ -280,6 +286,7 @@ impl SlotLink {
                 SlotReport::Started { .. }
                 | SlotReport::Joined { .. }
                 | SlotReport::Packed { .. }
+                | SlotReport::Interrupted { .. }
                 | SlotReport::Signaled => (),
                 SlotReport::Exited { run, end, .. } => {
                     self.unfinished.remove(run);

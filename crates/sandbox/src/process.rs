@@ -19,6 +19,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use libc::{pid_t, sigset_t};
@@ -34,6 +35,7 @@ use crate::clock::now;
 use crate::grace::{self, Grace};
 use crate::group::{CpuTime, Group, GroupExit, Memory, OomScore};
 use crate::host_file::ErrorFile;
+use crate::lease::{self, SlotLease};
 use crate::outcome::{RunEnd, Usage};
 use crate::pack::{self, PackOrder, PackScope};
 use crate::process_tree::{self as tree, ProcessTree};
@@ -109,6 +111,7 @@ pub fn run() -> ! {
 fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
     let mut link = prepare()?;
     let (settings, incoming) = receive_settings(&mut link)?;
+    let lock = lease::lock_slot(Path::new(OsStr::from_bytes(settings.directory.to_bytes())));
 
     let directories = settings
         .group
@@ -131,7 +134,8 @@ fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
         Entered::Inside(sandbox) => sandbox,
     };
     if settings.level != SandboxLevel::None {
-        // The process outside the sandbox is responsible for removing the group.
+        // The process outside the sandbox keeps the lock, and is responsible for removing the group.
+        drop(lock);
         *group = None;
     }
 
@@ -212,6 +216,7 @@ struct SlotProcess {
     /// process can undo that.
     is_spoiled: bool,
     running: Option<RunningProgram>,
+    lease: SlotLease,
     packer: Option<RunningPacker>,
     /// The running session commands, with their run and session numbers.
     joined: BTreeMap<pid_t, (u64, u64)>,
@@ -260,6 +265,7 @@ impl SlotProcess {
             cpus: Vec::new(),
             is_spoiled: false,
             running: None,
+            lease: SlotLease::new()?,
             packer: None,
             joined: BTreeMap::new(),
             waiting: VecDeque::new(),
@@ -292,6 +298,7 @@ impl SlotProcess {
                 return Ok(());
             }
 
+            self.enforce_lease();
             self.reap();
             if is_new
                 && self
@@ -319,6 +326,18 @@ impl SlotProcess {
         }
     }
 
+    /// Freezes the run if its lease has ended, or kills it if it cannot be frozen.
+    fn enforce_lease(&mut self) {
+        if self.lease.enforce(&self.strays).is_ok() {
+            return;
+        }
+
+        if let Some(run) = self.running.as_ref().map(|running| running.run) {
+            self.report(&SlotReport::Interrupted { run });
+        }
+        self.kill_all();
+    }
+
     /// The time until the loop has something to do without being woken.
     fn timeout(&self, is_new: bool, has_delayed: bool, checks_memory: bool) -> Option<Duration> {
         let is_ending = self
@@ -341,8 +360,8 @@ impl SlotProcess {
             .find_map(|(applies, timeout)| applies.then_some(timeout))
     }
 
-    /// Waits until the link is readable, a child ends, output cannot be stored, or the timeout
-    /// expires. Returns whether the link is readable, and whether SIGTERM is pending.
+    /// Waits until the link is readable, a child ends, output cannot be stored, the lease ends, or
+    /// the timeout expires. Returns whether the link is readable, and whether SIGTERM is pending.
     fn wait(&self, for_link: bool, timeout: Option<Duration>) -> io::Result<[bool; 2]> {
         let pollfd = |fd| libc::pollfd {
             fd,
@@ -353,6 +372,7 @@ impl SlotProcess {
             self.link.as_raw_fd(),
             self.terminations.as_raw_fd(),
             self.streams.alarm().as_raw_fd(),
+            self.lease.timer(),
         ]
         .map(pollfd);
         let count = if for_link {
@@ -422,7 +442,11 @@ impl SlotProcess {
             }
             SlotCommand::Terminate { run, notice } => {
                 if self.has_run(run) {
-                    self.error_file.note(&notice);
+                    // The file of a frozen run may belong to the next attempt by now.
+                    self.enforce_lease();
+                    if !self.lease.freezer.is_frozen() {
+                        self.error_file.note(&notice);
+                    }
                     let grace = Grace::begin(&self.processes_of_run());
                     self.running.as_mut().expect("checked above").grace = Some(grace);
                 }
@@ -446,6 +470,14 @@ impl SlotProcess {
                     .map(|running| running.main);
                 if let Some((main, signal)) = main.zip(Signal::from_named_raw(number.into())) {
                     tree::signal(&tree::targets(main, target), signal);
+                }
+            }
+            SlotCommand::Renew { run, lease_end } => {
+                if self.has_run(run) {
+                    self.lease.set(Some(lease_end));
+                }
+                for start in self.waiting.iter_mut().filter(|start| start.run == run) {
+                    start.lease_end = Some(lease_end);
                 }
             }
             SlotCommand::Pack(order) => self.pack(&order),
@@ -572,9 +604,12 @@ impl SlotProcess {
                 Some(running) if !self.is_over(running) => return,
                 Some(_) => self.finish(),
                 None => {
-                    let Some(start) = self.waiting.pop_front() else {
+                    // Even opening its files may empty those of another attempt.
+                    let next = self.waiting.front();
+                    if next.is_none_or(|start| lease::has_ended(start.lease_end)) {
                         return;
-                    };
+                    }
+                    let start = self.waiting.pop_front().expect("checked above");
                     self.start(&start);
                 }
             }
@@ -593,7 +628,7 @@ impl SlotProcess {
 
     fn report(&mut self, report: &SlotReport) {
         match report {
-            SlotReport::Ready | SlotReport::Started { .. } => (),
+            SlotReport::Ready | SlotReport::Started { .. } | SlotReport::Interrupted { .. } => (),
             SlotReport::Exited { .. }
             | SlotReport::Failed { .. }
             | SlotReport::Joined { .. }

@@ -15,7 +15,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_s
 
 /// Maximum number of walks over a growing process tree. Each walk stops all processes that it
 /// finds, so another walk is needed only if a program forks faster than it is stopped.
-const STOP_PASSES_MAX: u32 = 64;
+pub(crate) const STOP_PASSES_MAX: u32 = 64;
 
 /// Maximum number of ancestors to follow from a process. It also guarantees that the walk ends
 /// while processes come and go.
@@ -222,6 +222,36 @@ pub fn is_ending(of: u32) -> bool {
 /// True unless the process has ended. It may not have been reaped yet.
 pub(crate) fn is_alive(pid: pid_t) -> bool {
     stat_of(pid).is_some_and(|stat| !matches!(stat.state, b'Z' | b'X'))
+}
+
+/// True if a signal has stopped the process or thread.
+pub(crate) fn is_stopped(pid: pid_t) -> bool {
+    stat_of(pid).is_some_and(|stat| stat.state == b'T')
+}
+
+/// The process that traces a thread, if one does.
+pub(crate) fn tracer_of(thread: pid_t) -> Option<pid_t> {
+    let tracer = status_field(thread, "TracerPid:")?.trim().parse().ok()?;
+    (tracer != 0).then_some(tracer)
+}
+
+/// The threads of a process. One that has ended has none.
+pub(crate) fn threads_of(pid: pid_t) -> Vec<pid_t> {
+    let entries = fs::read_dir(format!("/proc/{pid}/task")).into_iter();
+    entries
+        .flatten()
+        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+        .collect()
+}
+
+/// The processes of a tree with their parents, each after its parent.
+pub(crate) fn parents_first(tree: &ProcessTree) -> Vec<(pid_t, pid_t)> {
+    let mut order: Vec<(pid_t, pid_t)> = tree.iter().map(|(pid, parent)| (*pid, *parent)).collect();
+    order.sort_by_cached_key(|(_, parent)| {
+        let ancestors = std::iter::successors(Some(parent), |pid| tree.get(pid));
+        ancestors.take(tree.len()).count()
+    });
+    order
 }
 
 /// True if the signal is in a set of the process, such as `SigCgt:` for the signals that it

@@ -149,6 +149,9 @@ pub struct StartProgram {
     /// For the program, and for those two files; `None` = that of the slot process.
     #[bilrost(29)]
     pub umask: Option<u32>,
+    /// From this time on the run is frozen, or is not started, in microseconds of `CLOCK_BOOTTIME`.
+    #[bilrost(30)]
+    pub lease_end: Option<u64>,
 }
 
 /// A directory that programs see at an absolute path.
@@ -203,6 +206,9 @@ pub enum SlotCommand {
     /// Make the packer finish its pack with the files that it has read so far.
     #[bilrost(tag(9), message)]
     StopPack { number: u64 },
+    /// Move the `lease_end` of a run, and thaw the run if it is frozen.
+    #[bilrost(tag(10), message)]
+    Renew { run: u64, lease_end: u64 },
 }
 
 /// A report from a slot process to the worker: `Ready` first, then exactly one `Exited` or `Failed`
@@ -246,6 +252,9 @@ pub enum SlotReport {
     /// stopped.
     #[bilrost(tag(7), message)]
     Signaled,
+    /// The run is killed, because its lease has ended and it cannot be frozen. `Exited` follows.
+    #[bilrost(tag(8), message)]
+    Interrupted { run: u64 },
 }
 
 /// The reason why a program could not be started.
@@ -312,7 +321,7 @@ fn append_frame(buffer: &mut Vec<u8>, record: &[u8]) {
     buffer.extend_from_slice(record);
 }
 
-choice_record!(SlotCommand, 1 - 9);
+choice_record!(SlotCommand, 1 - 10);
 
 impl SlotCommand {
     /// Appends this command's frame.
@@ -332,7 +341,7 @@ impl SlotCommand {
     }
 }
 
-choice_record!(SlotReport, 1 - 7);
+choice_record!(SlotReport, 1 - 8);
 
 impl SlotReport {
     /// Appends this report's frame.
@@ -401,6 +410,7 @@ mod tests {
             output_size_max: 1 << 30,
             cpus: vec![0, 3],
             cpus_milli: 1500,
+            lease_end: Some(1 << 41),
         }
     }
 

@@ -4,13 +4,14 @@
 //! keep their own copy of the replicated state (`history`). They check acknowledgements to clients
 //! (`acknowledgements`) and chunk records (`records`). They also check that nothing is acknowledged
 //! before it is durable (`durable`), each epoch has one primary (`epochs`), no chunk runs again
-//! unnecessarily (`rerun`), work is paid for exactly (`metering`), and the scheduler keeps its
+//! unnecessarily (`rerun`) or twice on the same paths (`leases`), work is paid for exactly (`metering`), and the scheduler keeps its
 //! promises (`overcommit`, `reserved`, `waiting`).
 
 mod acknowledgements;
 mod durable;
 mod epochs;
 mod history;
+mod leases;
 mod metering;
 mod overcommit;
 mod records;
@@ -208,6 +209,8 @@ impl Checker {
             }
             None => {}
         }
+
+        leases::check(machines, journal, &self.history, now);
     }
 
     /// Checks that the cluster has recovered from the faults: all jobs have ended and all state is

@@ -145,6 +145,8 @@ pub struct RunNumber(pub usize);
 pub struct RunJournal {
     pub runs: Vec<RunEntry>,
     by_chunk: BTreeMap<(JobId, u32), Vec<RunNumber>>,
+    /// The runs on shared paths that have not ended, each with the time from which it is frozen.
+    pub leases: BTreeMap<RunNumber, Instant>,
 }
 
 impl RunJournal {
@@ -164,6 +166,7 @@ impl RunJournal {
         let run = &mut self.runs[number.0];
         assert!(run.ended.is_none(), "{run:?} ends twice");
         run.ended = Some((at, ending));
+        self.leases.remove(&number);
     }
 
     /// All runs of a chunk and of its copies, in order.

@@ -5,6 +5,7 @@ mod boots;
 mod deletion;
 mod disks;
 mod durability;
+mod leases;
 mod masters;
 mod needless_reruns;
 mod recovery;

@@ -89,7 +89,7 @@ pub fn request(
             .unwrap_or_default(),
         begin: begin.map(Begin::At),
         priority,
-        crash_limit: matches.get_flag("no-requeue").then_some(Count(1)),
+        crash_limit: matches.get_flag("no-requeue").then_some(Count(0)),
         hold: matches.get_flag("hold"),
         cpus: Some(Cpus(cpus.saturating_mul(1_000))),
         cwd: Some(escaped(&directory).into()),

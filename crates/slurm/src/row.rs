@@ -12,7 +12,7 @@ use wire::record::{ChunkRecord, JobRecord};
 use wire::{ArraySpec, ChunkRange, ChunkSet, ChunkState, ErrorCode, JobId, JobState, NodeId};
 
 use crate::id::{SlurmId, runs};
-use crate::state::{PENDING, RUNNING, SlurmState, state_of};
+use crate::state::{COMPLETING, LIVE, PENDING, RUNNING, SlurmState, state_of};
 use crate::{PARTITION, QOS, user_name};
 pub use field::{Style, check_fields, print_rows};
 
@@ -163,6 +163,7 @@ pub fn read(
                 let state = match job.state {
                     JobState::Waiting => PENDING,
                     JobState::Running => RUNNING,
+                    JobState::Stopping => COMPLETING,
                     JobState::Finished => ("CD", "COMPLETED"),
                     JobState::Failed => ("F", "FAILED"),
                     JobState::Canceled | JobState::Aborted => ("CA", "CANCELLED"),
@@ -228,10 +229,8 @@ fn read_job(
         waiting.subtract(&record.chunks);
         let is_wanted = match record.state {
             ChunkState::Running => wanted.states.contains(&RUNNING),
-            _ => wanted
-                .states
-                .iter()
-                .any(|state| ![PENDING, RUNNING].contains(state)),
+            ChunkState::Stopping => wanted.states.contains(&COMPLETING),
+            _ => wanted.states.iter().any(|state| !LIVE.contains(state)),
         };
         for range in record.chunks.ranges().filter(|_| is_wanted) {
             read_range(connection, job, range, &selected, |chunk| {

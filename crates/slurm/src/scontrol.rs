@@ -320,9 +320,12 @@ fn requeue_jobs(context: &Context, lists: &[&str]) -> CommandResult {
 /// Refuses a job that was submitted with `--no-requeue`.
 fn check_requeue(connection: &mut Connection, number: u64) -> Result<(), Failure> {
     let job = connection.job(&number.to_string())?;
-    if !job.state.is_terminal() && connection.definition(&job)?.spec.retry.crash_limit == 1 {
-        return Err(Failure::usage(format!("job {number} has --no-requeue"))
-            .hint(format!("To insist: zg job requeue {number}")));
+    if !job.state.is_terminal() && connection.definition(&job)?.spec.retry.crash_limit == 0 {
+        return Err(
+            Failure::usage(format!("job {number} has --no-requeue")).hint(format!(
+                "To run it anew: scancel {number}; zg job resubmit {number}"
+            )),
+        );
     }
     Ok(())
 }

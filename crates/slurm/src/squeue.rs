@@ -12,7 +12,7 @@ use crate::Context;
 use crate::choice::{Choice, parsed};
 use crate::format::{FormatPiece, columns, line, of_letters, of_long_names};
 use crate::row::{RowFilter, Style, add_requests, check_fields, print_rows};
-use crate::state::{PENDING, RUNNING, parse_states};
+use crate::state::{LIVE, PENDING, parse_states};
 
 /// How long `squeue` still lists a job after its end. This is Slurm's `MinJobAge`.
 const ENDED_AGE_MAX_US: u64 = 300 * 1_000_000;
@@ -133,7 +133,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let states = match &command.choice.states {
         Some(states) => parse_states(states)?,
         None if command.start => vec![PENDING],
-        None => vec![PENDING, RUNNING],
+        None => LIVE.to_vec(),
     };
     let ids = command.choice.ids(&[])?;
     let pieces = command.pieces()?;
@@ -141,9 +141,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
 
     let mut connection = context.connect()?;
     let now = connection.clock().wall();
-    let wants_ended = states
-        .iter()
-        .any(|state| ![PENDING, RUNNING].contains(state));
+    let wants_ended = states.iter().any(|state| !LIVE.contains(state));
     let mut jobs = command.choice.jobs(&mut connection, &ids, wants_ended)?;
     if let [id] = &ids[..]
         && jobs.is_empty()

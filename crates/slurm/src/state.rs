@@ -9,9 +9,13 @@ pub type SlurmState = (&'static str, &'static str);
 
 pub const PENDING: SlurmState = ("PD", "PENDING");
 pub const RUNNING: SlurmState = ("R", "RUNNING");
-pub const STATES: [SlurmState; 8] = [
+pub const COMPLETING: SlurmState = ("CG", "COMPLETING");
+/// The states of jobs that have not ended.
+pub const LIVE: [SlurmState; 3] = [PENDING, RUNNING, COMPLETING];
+pub const STATES: [SlurmState; 9] = [
     PENDING,
     RUNNING,
+    COMPLETING,
     ("CD", "COMPLETED"),
     ("F", "FAILED"),
     ("CA", "CANCELLED"),
@@ -20,11 +24,9 @@ pub const STATES: [SlurmState; 8] = [
     ("NF", "NODE_FAIL"),
 ];
 /// States that jobs never have here. They match nothing.
-const OTHER_STATES: [&str; 10] = [
+const OTHER_STATES: [&str; 8] = [
     "S",
     "SUSPENDED",
-    "CG",
-    "COMPLETING",
     "CF",
     "CONFIGURING",
     "PR",
@@ -61,12 +63,13 @@ pub fn state_of(chunk: &ChunkRecord) -> SlurmState {
     let word = match chunk.state {
         ChunkState::Waiting => "PD",
         ChunkState::Running => "R",
+        ChunkState::Stopping => "CG",
         ChunkState::Finished => "CD",
         ChunkState::Canceled | ChunkState::Aborted => "CA",
         ChunkState::Failed => match client::reason::cause(chunk) {
             Some("timeout") => "TO",
             Some("oom") => "OOM",
-            Some("worker_lost") => "NF",
+            Some("worker_lost" | "requeued" | "interrupted") => "NF",
             _ => "F",
         },
     };
@@ -83,7 +86,7 @@ mod tests {
     #[test]
     fn states_have_short_and_long_words() {
         let parse = |text| parse_states(text).map_err(|error| error.message);
-        assert_eq!(parse("pd,RUNNING,completing"), Ok(vec![PENDING, RUNNING]));
+        assert_eq!(parse("pd,RUNNING,suspended"), Ok(vec![PENDING, RUNNING]));
         assert_eq!(parse("all").unwrap().len(), STATES.len());
         assert!(parse("asleep").is_err());
     }

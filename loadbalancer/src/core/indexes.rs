@@ -107,7 +107,7 @@ impl LoadBalancer {
         let pools = &self.log.quotas.pools;
         let mut load = credit
             .map(|credit| worker.compute_load(credit, &self.log, pools))
-            .unwrap_or_default();
+            .unwrap_or_else(|| worker.leased_load(&self.log, pools));
         if worker.unanswered.len() >= UNANSWERED_MAX {
             load.chunks = 0;
         }
@@ -203,7 +203,14 @@ impl LoadBalancer {
             return;
         };
 
-        let before = [view.holding > 0, view.trials.is_at_fault()];
+        let facts = |view: &JobView| {
+            [
+                view.holding > 0,
+                view.allowance() > 0,
+                view.trials.is_at_fault(),
+            ]
+        };
+        let before = facts(view);
         view.holding =
             view.holding - u64::from(old.holding) + new.map_or(0, |new| u64::from(new.holding));
         view.prefetched = view.prefetched - old.prefetched + new.map_or(0, |new| new.prefetched);
@@ -216,7 +223,7 @@ impl LoadBalancer {
             self.config.timings.pause_max,
             self.now,
         );
-        if before != [view.holding > 0, view.trials.is_at_fault()] {
+        if before != facts(view) {
             self.indexes.stale_jobs.insert(job);
         }
 

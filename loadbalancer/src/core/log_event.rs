@@ -8,6 +8,7 @@ use wire::graph::GraphBody;
 use wire::job::JobControl;
 use wire::owner::JobOwner;
 use wire::quota::Quotas;
+use wire::range_map::complement;
 use wire::record::NodeRecord;
 use wire::{
     BootNonce, ChunkRange, ChunkState, DecodeError, Duration, JobId, Message, NodeId, NodeState,
@@ -16,6 +17,7 @@ use wire::{
 
 use super::LoadBalancer;
 use super::log_view::{JobView, KnownEpoch};
+use super::worker_view::{Claim, HeldState};
 
 impl LoadBalancer {
     pub(super) fn apply_batch(&mut self, events: Vec<LogEvent<'_>>, index: u64, is_snapshot: bool) {
@@ -60,6 +62,7 @@ impl LoadBalancer {
                 attempt_max,
                 ranges,
             } => self.on_holder_freed(job, worker, boot, attempt_max, &ranges),
+            LogEvent::ChunksLeased { .. } => self.on_chunks_leased(&event),
             LogEvent::ChunksWaiting {
                 job,
                 attempt,
@@ -134,6 +137,45 @@ impl LoadBalancer {
             }
             Err(error) => self.note_malformed(&error),
         }
+    }
+
+    /// Counts the chunks of a `ChunksLeased` as held, even if their worker has never reported them.
+    pub(super) fn on_chunks_leased(&mut self, event: &LogEvent<'_>) {
+        let LogEvent::ChunksLeased {
+            job,
+            worker: node,
+            boot,
+            attempt,
+            range,
+        } = *event
+        else {
+            return;
+        };
+        // The leader gives up the runs of an earlier boot at once.
+        if !self.log.jobs.contains_key(&job) || !self.register_boot(node, boot) {
+            return;
+        }
+
+        let view = self.log.jobs.get_mut(&job).expect("checked above");
+        if attempt > 1 {
+            view.set_attempt(range, attempt);
+        }
+
+        let worker = self.workers.get_mut(&node).expect("registered above");
+        let known = worker.held.pieces(job, range).map(|(piece, _)| piece);
+        for unknown in complement(range, known) {
+            for piece in view.pending.ranges_in(unknown).collect::<Vec<_>>() {
+                let state = HeldState {
+                    claim: Claim::Reported,
+                    attempt,
+                    is_started: false,
+                };
+                worker.held.set(job, piece, state);
+                view.unheld.remove(piece);
+                view.holders.insert(piece, node);
+            }
+        }
+        self.touch_worker(node);
     }
 
     /// Gives chunks a new attempt, which may start after `wait_ms`.
@@ -229,7 +271,8 @@ impl LoadBalancer {
             ChunkState::Finished
             | ChunkState::Failed
             | ChunkState::Waiting
-            | ChunkState::Running => false,
+            | ChunkState::Running
+            | ChunkState::Stopping => false,
         };
         // One kill covers all ranges, if no chunk between them is pending.
         let hull = hull(ranges).filter(|hull| view.pending.count_in(*hull) == 0);
@@ -260,10 +303,11 @@ impl LoadBalancer {
         }
     }
 
-    /// The load of a worker that is gone counts until it holds nothing.
+    /// The load of a worker that is gone counts until it holds nothing. Without a credit, it follows
+    /// the chunks that are held.
     fn on_holding_less(&mut self, node: NodeId) {
         let worker = &self.workers[&node];
-        if worker.held.is_empty() && worker.listed.is_none() {
+        if worker.held.is_empty() && worker.listed.is_none() || worker.credit.is_none() {
             self.touch_worker(node);
         }
     }

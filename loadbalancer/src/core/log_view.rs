@@ -131,6 +131,8 @@ pub struct JobView {
     pub payment: Option<JobPayment>,
     /// True for a reserved container, whose nodes keep resources free for it.
     pub is_service: bool,
+    /// See `JobSpec::is_leased`.
+    pub is_leased: bool,
     /// The time limit in the spec that workers have, in milliseconds; `None` = no limit.
     pub submitted_time_limit_ms: Option<u64>,
     /// Chunks that have not ended and wait for nothing but a worker.
@@ -210,6 +212,7 @@ impl JobView {
             is_exclusive: false,
             payment: spec.payment,
             is_service: additions.service.is_some(),
+            is_leased: spec.is_leased(&additions),
             submitted_time_limit_ms: spec.limits.time_limit_ms,
             unheld: pending.clone(),
             delayed: BTreeMap::new(),
@@ -331,7 +334,8 @@ impl JobView {
         }
         match self.control.running_max {
             None => unheld,
-            Some(max) => unheld.min(u64::from(max).saturating_sub(self.held())),
+            // A canceled run is no longer held, but has its resources until it has ended.
+            Some(max) => unheld.min(u64::from(max).saturating_sub(self.held().max(self.holding))),
         }
     }
 

@@ -1,8 +1,8 @@
 //! Registers workers, requests their inventories, and detects lost ones.
 //!
 //! If a worker has been silent for the grace period, the primary asks the leader to record it as
-//! lost. The leader refuses if it has recently received a message from that worker. The worker's
-//! chunks are released only when the log records the loss.
+//! lost. The leader refuses if it has recently received a message from that worker, and waits longer
+//! for old and for leased runs. A chunk is released only when the log records its loss.
 //!
 //! Each worker has one time at which it is checked next, so nothing here visits all workers.
 
@@ -75,6 +75,7 @@ impl LoadBalancer {
             .get_mut(&node)
             .expect("the worker is registered");
         worker.last_received = self.now;
+        worker.proposed_loss = 0;
         // A worker that has stopped sends nothing more, so this message was delayed.
         let peer = Some(peer).filter(|_| !worker.has_stopped());
         if std::mem::take(&mut worker.silence) != Silence::No || worker.peer != peer {
@@ -373,10 +374,12 @@ impl LoadBalancer {
             let has_newer_boot = boot != self.workers[&node].boot;
             let was_stopped = self.workers[&node].stopped.contains(&boot);
             let chunks: u64 = items.iter().map(|item| u64::from(item.count)).sum();
-            self.note(format!(
-                "worker {node}: proposing the loss of {chunks} chunks of boot {:x}",
-                boot.0
-            ));
+            if std::mem::replace(&mut self.worker(node).proposed_loss, chunks) != chunks {
+                self.note(format!(
+                    "worker {node}: proposing the loss of {chunks} chunks of boot {:x}",
+                    boot.0
+                ));
+            }
 
             for part in items.chunks(LOST_ITEMS_MAX) {
                 let lost = Lost {

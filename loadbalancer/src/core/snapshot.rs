@@ -51,6 +51,9 @@ impl LoadBalancer {
         }
 
         self.apply_snapshot_nodes(events, keeps_epoch);
+        for event in events {
+            self.on_chunks_leased(event);
+        }
         if let Some(grant) = grant {
             self.on_epoch_granted(grant);
         }
@@ -194,6 +197,7 @@ impl LoadBalancer {
             | LogEvent::GraphAccepted { .. }
             | LogEvent::JobChanged { .. }
             | LogEvent::HolderFreed { .. }
+            | LogEvent::ChunksLeased { .. }
             | LogEvent::EpochGranted { .. }
             | LogEvent::NodeRegistered { .. } => {}
         }

@@ -304,6 +304,8 @@ pub struct WorkerView {
     pub stopped: BTreeSet<BootNonce>,
     /// Earliest time at which the leader is next asked to record the worker as lost.
     pub next_loss_at: Instant,
+    /// Number of chunks whose loss was last proposed during this silence.
+    pub proposed_loss: u64,
 }
 
 impl WorkerView {
@@ -426,6 +428,31 @@ impl WorkerView {
                     .get_or_insert_with(|| load.room.clone());
                 room.take(&view.need_on(&self.kind), 1);
             }
+        }
+        load
+    }
+
+    /// The load of a worker that has sent no credit in this epoch. Its leased chunks may run for a
+    /// long time yet, so they keep their part of limits and pools.
+    pub fn leased_load(&self, log: &LogView, pools: &NamedAmounts) -> WorkerLoad {
+        let mut load = WorkerLoad::default();
+        for (job, chunks) in self.held.jobs() {
+            let Some(view) = log.jobs.get(&job).filter(|view| view.is_leased) else {
+                continue;
+            };
+
+            let holding: u32 = chunks.iter().map(|(range, _)| range.count).sum();
+            let mut held = Resources::default();
+            held.add(&view.need_on(&self.kind).resources, holding.into());
+            held.named.retain(|name, _| pools.contains_key(name));
+
+            let of_job = JobLoad {
+                account: view.owner.account,
+                holding,
+                held,
+                ..JobLoad::default()
+            };
+            load.jobs.insert(job, of_job);
         }
         load
     }

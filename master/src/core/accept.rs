@@ -166,7 +166,11 @@ impl Core {
                     .on_contact(&self.state, record.node, record.boot, turn.now);
                 check
             }
-            LogRequest::Lost(lost, _) => self.check_lost(lost, turn.now),
+            LogRequest::Lost(lost, items) => self.check_lost(lost, items, replacement, turn.now),
+            LogRequest::Lease(list) => {
+                reply.reply = ReplyKind::Lease(list.sender());
+                self.check_lease(list, replacement, turn.now)
+            }
             LogRequest::ChangeMaster(change) => {
                 reply.key = RequestKey::MasterChange;
                 self.check_master_change(change)
@@ -211,7 +215,8 @@ impl Core {
             }
             LogRequest::Command(command) => self.check_command(command),
             LogRequest::GrantEpoch(_)
-            | LogRequest::Survived(_)
+            | LogRequest::Survived(..)
+            | LogRequest::GiveUp(_)
             | LogRequest::Meter(_)
             | LogRequest::ArchiveSegment(_)
             | LogRequest::ArchiveShard(_)
@@ -451,6 +456,7 @@ impl Core {
         if (is_closed || !results.changes_chunks())
             && !job.wants_remains(attempt, is_success, runs)
             && !is_metered
+            && self.state.reported(results).is_empty()
         {
             return UNCHANGED;
         }

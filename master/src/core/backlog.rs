@@ -10,6 +10,7 @@ use wire::{BootNonce, Duration, Instant, JobId, Kind, NodeId, PeerId};
 
 use super::entry::MasterChange;
 use super::shares::{Owner, Shares};
+use super::state::WorkerBoot;
 
 /// Identifies a request, to recognize repetitions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -38,6 +39,10 @@ pub(super) enum RequestKey {
     Epoch,
     /// The runs of this worker that have survived its loss.
     Survived {
+        worker: NodeId,
+    },
+    /// The runs of this worker that are given up.
+    GiveUp {
         worker: NodeId,
     },
     /// The removal of a silent guest worker.
@@ -70,6 +75,8 @@ pub(super) enum ReplyKind {
     ResultConfirmed,
     /// Answers the `node_hello` of this boot of a node.
     NodeWelcome { node: NodeId, boot: BootNonce },
+    /// Answers a `lease_request`.
+    Lease(WorkerBoot),
 }
 
 /// A reply to send when a request is applied or refused.

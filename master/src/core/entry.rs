@@ -12,7 +12,8 @@ mod request;
 use raft::eraftpb::{Entry, EntryType};
 use wire::record::{AdmittedKey, ChunkItem, StoredFile, records, records_bytes};
 use wire::{
-    BuildName, ClientKey, DecodeError, JobId, NodeId, Reader, Record, Writer, choice_record, log,
+    BootNonce, BuildName, ClientKey, DecodeError, JobId, NodeId, Reader, Record, Writer,
+    choice_record, log,
 };
 
 use message::check_name;
@@ -61,8 +62,12 @@ enum LeaderRequest<'a> {
     #[bilrost(tag(10), encoding(plainbytes))]
     ImportKeys(&'a [u8]),
     /// Packed `ChunkItem`s.
-    #[bilrost(tag(11), encoding(plainbytes))]
-    Survived(&'a [u8]),
+    #[bilrost(tag(11), message)]
+    Survived {
+        worker: NodeId,
+        #[bilrost(encoding(plainbytes))]
+        items: &'a [u8],
+    },
     #[bilrost(12)]
     StoreSecret(EncryptedSecret),
     #[bilrost(13)]
@@ -71,9 +76,21 @@ enum LeaderRequest<'a> {
     Meter(MeterReport),
     #[bilrost(15)]
     ArchiveJournal(StoredFile),
+    /// A `lease_request` with its packed `ChunkItem`s, and the leader's wait.
+    #[bilrost(tag(16), message)]
+    Lease {
+        worker: NodeId,
+        boot: BootNonce,
+        number: u64,
+        #[bilrost(encoding(plainbytes))]
+        items: &'a [u8],
+        wait_ms: u64,
+    },
+    #[bilrost(17)]
+    GiveUp(GiveUp),
 }
 
-choice_record!(LeaderRequest<'a>, 1 - 15);
+choice_record!(LeaderRequest<'a>, 1 - 17);
 
 impl LeaderRequest<'_> {
     fn frame(&self) -> Vec<u8> {
@@ -149,9 +166,10 @@ pub fn import_frame(seeds: &[AdmittedKey]) -> Vec<u8> {
     LeaderRequest::ImportKeys(&to.bytes).frame()
 }
 
-/// Encodes a request to forgive the crashes that these runs have survived.
-pub fn survived_frame(items: &[ChunkItem]) -> Vec<u8> {
-    LeaderRequest::Survived(records_bytes(items)).frame()
+/// Encodes a request to record these runs of a worker as the survivors of their chunks.
+pub fn survived_frame(worker: NodeId, items: &[ChunkItem]) -> Vec<u8> {
+    let items = records_bytes(items);
+    LeaderRequest::Survived { worker, items }.frame()
 }
 
 /// Encodes a request to add a block to the ledger.
@@ -176,6 +194,25 @@ pub(super) fn run_task_frame(command: &[u8], submit: &[u8]) -> Vec<u8> {
 impl EpochGrant {
     pub fn frame(&self) -> Vec<u8> {
         LeaderRequest::GrantEpoch(*self).frame()
+    }
+}
+
+impl LeaseList<'_> {
+    pub fn frame(&self) -> Vec<u8> {
+        LeaderRequest::Lease {
+            worker: self.worker,
+            boot: self.boot,
+            number: self.number,
+            items: records_bytes(self.items),
+            wait_ms: self.wait_ms,
+        }
+        .frame()
+    }
+}
+
+impl GiveUp {
+    pub fn frame(&self) -> Vec<u8> {
+        LeaderRequest::GiveUp(*self).frame()
     }
 }
 
@@ -270,7 +307,21 @@ impl<'a> LogRequest<'a> {
                 from.end()?;
                 Self::ImportKeys(keys)
             }
-            LeaderRequest::Survived(bytes) => Self::Survived(records(bytes)?),
+            LeaderRequest::Survived { worker, items } => Self::Survived(worker, records(items)?),
+            LeaderRequest::Lease {
+                worker,
+                boot,
+                number,
+                items,
+                wait_ms,
+            } => Self::Lease(LeaseList {
+                worker,
+                boot,
+                number,
+                items: records(items)?,
+                wait_ms,
+            }),
+            LeaderRequest::GiveUp(give_up) => Self::GiveUp(give_up),
             LeaderRequest::StoreSecret(secret) => Self::StoreSecret(Box::new(secret)),
             LeaderRequest::ShareKey(shares) => Self::ShareKey(shares),
             LeaderRequest::Meter(report) => Self::Meter(report),
@@ -308,8 +359,6 @@ impl Cancel {
 
 #[cfg(test)]
 mod tests {
-    use wire::BootNonce;
-
     use super::*;
 
     #[test]

@@ -291,6 +291,7 @@ impl Turn<'_> {
             }
             LogEvent::ChunksEnded { .. }
             | LogEvent::HolderFreed { .. }
+            | LogEvent::ChunksLeased { .. }
             | LogEvent::ChunksWaiting { .. }
             | LogEvent::ChunksReleased { .. }
             | LogEvent::JobChanged { .. }

@@ -4,15 +4,16 @@ use wire::health::DiskState;
 use wire::record::{ChunkItem, NodeRecord, holding};
 use wire::running::{RunningChunk, decode_running};
 use wire::{
-    BootNonce, ChunkRange, ErrorCode, FixedPart, JobId, Kind, LeaderHeartbeat,
-    LoadBalancerHeartbeat, NodeId, PeerId, WorkerStatus,
+    BootNonce, ChunkRange, Duration, ErrorCode, FixedPart, JobId, Kind, LeaderHeartbeat,
+    LoadBalancerHeartbeat, NodeId, PeerId, RequeueChunk, WorkerStatus,
 };
 
 use super::Core;
 use super::backlog::RequestKey;
 use super::entry::survived_frame;
 use super::event::{ErrorReply, Turn};
-use super::presence::STARTS_MAX;
+use super::presence::{ReportedRun, STARTS_MAX};
+use super::state::WorkerBoot;
 
 impl Core {
     /// Handles the heartbeat of a node that is not a load balancer. A worker's heartbeat contains
@@ -28,7 +29,7 @@ impl Core {
         let boot = fixed.boot;
         if let Some(running) = self.note_heartbeat(fixed, body, turn) {
             self.outputs.on_contact(node, from);
-            self.forgive_survivors(node, &running);
+            self.settle_rivals(node, from, turn);
             self.note_progress(node, &running);
             self.stop_uncovered(node, from, &running, turn);
         }
@@ -75,31 +76,72 @@ impl Core {
         };
         let listed = decode_running(body, fixed.num_items).into_iter().flatten();
         let running: Vec<RunningChunk> = listed.take(STARTS_MAX).filter(is_served).collect();
+        let waits: Vec<Duration> = running
+            .iter()
+            .map(|run| self.wait_for(&self.state.jobs[&run.job], run.age))
+            .collect();
         self.presence
-            .on_running(node, &running, turn.now, turn.wall);
+            .on_running(node, running.iter().zip(waits), turn.now, turn.wall);
         Some(running)
     }
 
-    /// A worker that was declared lost may come back with its runs still going. Their chunks have
-    /// not crashed it.
-    fn forgive_survivors(&mut self, worker: NodeId, running: &[RunningChunk]) {
-        let has_survived =
-            |run: &&RunningChunk| self.state.jobs[&run.job].has_survived(run.chunk, run.attempt);
-        let item = |run: &RunningChunk| {
-            ChunkItem::new(
-                run.job,
-                ChunkRange::one(run.chunk),
-                run.attempt,
-                holding::RUNNING,
-            )
-        };
-        let items: Vec<ChunkItem> = running.iter().filter(has_survived).map(item).collect();
-        if !items.is_empty() && !self.is_disk_full {
-            self.propose_own(
-                RequestKey::Survived { worker },
-                Kind::WorkerStatus,
-                survived_frame(&items),
-            );
+    /// Handles the runs of a worker whose chunks were given up, or also run elsewhere. The older run
+    /// becomes the survivor, and then the younger one is returned.
+    fn settle_rivals(&mut self, worker: NodeId, from: PeerId, turn: &mut Turn<'_>) {
+        let grace = self.config.timings.grace_ms;
+        let record = &self.state.nodes[&worker];
+
+        let mut survivors = Vec::new();
+        for run in self.presence.running_on(worker) {
+            let job = &self.state.jobs[&run.job];
+            let rivals: Vec<&ReportedRun> = self
+                .presence
+                .runs_in(run.job, ChunkRange::one(run.chunk))
+                .filter(|other| other.worker != worker)
+                .filter(|other| self.presence.is_alive(other.worker, turn.now, grace))
+                .collect();
+            let has_survived = job.has_survived(run.chunk, run.attempt);
+            if rivals.is_empty() && !has_survived {
+                continue;
+            }
+
+            // A seller could claim to have run every chunk for longer than the others.
+            let is_trusted = |worker| {
+                let record = self.state.nodes.get(&worker);
+                record.is_some_and(|record| record.serves(job.owner))
+            };
+            let tries = job.tries.of(run.chunk);
+            let yields = rivals.iter().any(|other| {
+                tries.is_survivor(other.worker, other.attempt) && is_trusted(other.worker)
+            });
+            let is_oldest = rivals
+                .iter()
+                .all(|other| run.seniority() < other.seniority());
+
+            if is_oldest && job.may_survive(run.chunk, worker, run.attempt) {
+                if has_survived || record.serves(job.owner) {
+                    let range = ChunkRange::one(run.chunk);
+                    survivors.push(ChunkItem::new(
+                        run.job,
+                        range,
+                        run.attempt,
+                        holding::RUNNING,
+                    ));
+                }
+            } else if yields {
+                let requeue = RequeueChunk {
+                    job_uuid: run.job,
+                    chunk: run.chunk,
+                    attempt: run.attempt,
+                    ..RequeueChunk::DEFAULT
+                };
+                turn.send(from, requeue.frame(turn.node, b""));
+            }
+        }
+
+        if !survivors.is_empty() && !self.is_disk_full {
+            let frame = survived_frame(worker, &survivors);
+            self.propose_own(RequestKey::Survived { worker }, Kind::WorkerStatus, frame);
         }
     }
 
@@ -173,6 +215,11 @@ impl Core {
     }
 
     fn send_heartbeat(&self, node: NodeId, to: PeerId, turn: &mut Turn<'_>) {
+        let record = self.state.nodes.get(&node);
+        let holder = WorkerBoot {
+            worker: node,
+            boot: record.map_or(BootNonce::NONE, |record| record.boot),
+        };
         let fixed = LeaderHeartbeat {
             term: self.raft.term(),
             index: self.state.index,
@@ -181,11 +228,8 @@ impl Core {
             is_leader: true,
             generation: self.state.generation(),
             // The next boot gets no heartbeat before it has registered.
-            must_restart: self
-                .state
-                .nodes
-                .get(&node)
-                .is_some_and(|record| record.is_restarting),
+            must_restart: record.is_some_and(|record| record.is_restarting),
+            is_holder: self.state.held.contains_key(&holder),
             ..LeaderHeartbeat::DEFAULT
         };
         turn.send(to, fixed.frame(turn.node, b""));

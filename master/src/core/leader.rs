@@ -169,6 +169,7 @@ impl Core {
             }
             .frame(node, b""),
             ReplyKind::NodeWelcome { node, boot } => self.welcome(reply.request, node, boot)?,
+            ReplyKind::Lease(to) => self.lease_reply(reply.request, to)?,
             ReplyKind::Committed => {
                 let request = reply.request;
                 let term = self.term_of(index);
@@ -233,6 +234,7 @@ impl Core {
             copies: self.config.copies,
             num_keys,
             generation: self.state.generation(),
+            has_leases: true,
             seal_key: if role == Role::LoadBalancer {
                 content::seal_key(&self.config.receipt_key)
             } else {

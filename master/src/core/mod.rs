@@ -29,6 +29,7 @@ mod guests;
 mod health;
 mod heartbeat;
 mod leader;
+mod leases;
 mod metering;
 mod notices;
 mod output;
@@ -74,6 +75,7 @@ use clocks::MasterClocks;
 use event::Turn;
 use file_sync::FileSync;
 use guests::GuestWatch;
+use leases::LeaseWatch;
 use output::OutputRelay;
 use peers::MasterPeers;
 use presence::Presence;
@@ -143,6 +145,7 @@ pub struct Core {
     retention: RetentionClock,
     archiver: Archiver,
     guests: GuestWatch,
+    leases: LeaseWatch,
     due_reports: metering::DueReports,
     /// Messages between accounts, which are never in the log.
     mailbox: Mailbox,
@@ -226,6 +229,7 @@ impl Core {
             retention: RetentionClock::default(),
             archiver: Archiver::default(),
             guests: GuestWatch::default(),
+            leases: LeaseWatch::default(),
             mailbox: Mailbox::default(),
             due_reports: Default::default(),
             ledger_tick_at: None,
@@ -469,11 +473,11 @@ impl Core {
                     self.consider_key_shares();
                     self.consider_begins(turn.wall);
                     self.consider_guests(turn.now);
+                    self.consider_holders(turn);
 
                     self.expire_output_reads(turn);
                     self.expire_backup(turn.now);
-                    self.presence
-                        .expire_runs(turn.now, self.config.timings.grace_ms);
+                    self.presence.expire_runs(turn.now);
                 }
                 Timer::Flush => {}
                 Timer::Watch => {
@@ -556,6 +560,7 @@ impl Core {
         self.leading_term = term;
         self.archiver = Archiver::new(&self.state, self.config.limits.segment_chunks);
         self.retention = RetentionClock::new(&self.state, turn.now);
+        self.leases = LeaseWatch::default();
 
         turn.log(
             LogLevel::Info,
@@ -595,7 +600,7 @@ impl Core {
                     },
             } = event
             {
-                self.presence.forget(*node);
+                self.presence.forget(*node, &self.state);
             }
         }
         self.watchers.push(index, &applied.events, topics);

@@ -227,6 +227,12 @@ impl OutputRelay {
                 job.number, job.settings.chunk_count
             ));
         }
+        if matches!(request, ChunkRequest::Requeue(_)) && job.settings.runs_once() {
+            return invalid(format!(
+                "job {} has --crash-limit 0, so it cannot be requeued: cancel and resubmit it",
+                job.number
+            ));
+        }
         if body.len() > BODY_SIZE_MAX {
             return invalid(format!(
                 "{} bytes of input exceed the limit of {BODY_SIZE_MAX}",

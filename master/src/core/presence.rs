@@ -26,10 +26,12 @@ pub(super) struct Presence {
     contacts: BTreeMap<NodeId, Contact>,
     load_balancers: BTreeMap<NodeId, BalancerView>,
     workers: BTreeMap<NodeId, WorkerRuns>,
-    /// The workers that run chunks, by the time of their last heartbeat.
+    /// The workers that run chunks, by the time at which the first of their runs expires.
     busy: BTreeSet<(Instant, NodeId)>,
-    /// For each job with running chunks, their number on each worker.
-    jobs: BTreeMap<JobId, BTreeMap<NodeId, u64>>,
+    /// All runs by job and chunk, each with its worker.
+    chunks: BTreeSet<(JobId, u32, NodeId)>,
+    /// For each job with running chunks, their number.
+    jobs: BTreeMap<JobId, u64>,
     /// Each worker's statistics on input files.
     inputs: BTreeMap<NodeId, InputCounts>,
     /// The workers and storage nodes whose disks are not well.
@@ -39,7 +41,8 @@ pub(super) struct Presence {
 /// The last heartbeat of a worker.
 #[derive(Debug, Default)]
 struct WorkerRuns {
-    at: Instant,
+    /// Its key in `Presence::busy`.
+    expires_at: Instant,
     runs: BTreeMap<(JobId, u32), ReportedRun>,
 }
 
@@ -56,12 +59,21 @@ pub(super) struct ReportedRun {
     age: Duration,
     /// Its CPU time in microseconds, as the sum over the loads that this master has received.
     cpu_us: u64,
+    /// Silence after which it is given up.
+    wait: Duration,
+    /// Time of the last heartbeat plus `wait`.
+    expires_at: Instant,
 }
 
 impl ReportedRun {
     /// False if the chunk has ended, or was given to another worker since.
     pub(super) fn is_current(&self, job: &AcceptedJob) -> bool {
-        job.open.contains(self.chunk) && job.tries.of(self.chunk).attempt == self.attempt
+        job.open.contains(self.chunk) && job.tries.of(self.chunk).counts(self.worker, self.attempt)
+    }
+
+    /// Orders the runs of one chunk, the oldest first.
+    pub(super) fn seniority(&self) -> (WallTime, u32, NodeId) {
+        (self.started_at, self.attempt, self.worker)
     }
 }
 
@@ -153,26 +165,26 @@ impl Presence {
             .any(|node| is_storage(&node) && self.is_alive(node, now, silence_max))
     }
 
-    /// Records the chunks that run on a worker. A chunk's start time is computed from the first
-    /// heartbeat that lists it, and then kept: later heartbeats would only make it jitter with the
-    /// network delay.
-    pub(super) fn on_running(
+    /// Records the chunks that run on a worker, each with its wait. A chunk's start time is computed
+    /// from the first heartbeat that lists it, and then kept: later heartbeats would only make it
+    /// jitter with the network delay.
+    pub(super) fn on_running<'a>(
         &mut self,
         worker: NodeId,
-        running: &[RunningChunk],
+        running: impl Iterator<Item = (&'a RunningChunk, Duration)>,
         now: Instant,
         wall: WallTime,
     ) {
         let before = self.take_runs(worker);
         let mut runs = BTreeMap::new();
-        for &RunningChunk {
-            job,
-            chunk,
-            attempt,
-            age,
-            load,
-        } in running
-        {
+        for (reported, wait) in running {
+            let RunningChunk {
+                job,
+                chunk,
+                attempt,
+                age,
+                load,
+            } = *reported;
             let started_at = WallTime(
                 wall.0
                     .saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX)),
@@ -198,48 +210,77 @@ impl Presence {
                 load,
                 age,
                 cpu_us,
+                wait,
+                expires_at: now + wait,
             };
-            if runs.insert((job, chunk), run).is_none() {
-                *self.jobs.entry(job).or_default().entry(worker).or_default() += 1;
-            }
+            runs.insert((job, chunk), run);
         }
 
-        if !runs.is_empty() {
-            self.busy.insert((now, worker));
+        self.put_runs(worker, runs);
+    }
+
+    fn put_runs(&mut self, worker: NodeId, runs: BTreeMap<(JobId, u32), ReportedRun>) {
+        for &(job, chunk) in runs.keys() {
+            self.chunks.insert((job, chunk, worker));
+            *self.jobs.entry(job).or_default() += 1;
         }
-        self.workers.insert(worker, WorkerRuns { at: now, runs });
+
+        let first_expiry = runs.values().map(|run| run.expires_at).min();
+        self.busy.extend(first_expiry.map(|at| (at, worker)));
+        let expires_at = first_expiry.unwrap_or_default();
+        self.workers.insert(worker, WorkerRuns { expires_at, runs });
     }
 
     fn take_runs(&mut self, worker: NodeId) -> BTreeMap<(JobId, u32), ReportedRun> {
-        let WorkerRuns { at, runs } = self.workers.remove(&worker).unwrap_or_default();
-        self.busy.remove(&(at, worker));
-        for (job, _) in runs.keys() {
-            if self
-                .jobs
-                .get_mut(job)
-                .is_some_and(|workers| workers.remove(&worker).is_some() && workers.is_empty())
-            {
-                self.jobs.remove(job);
+        let WorkerRuns { expires_at, runs } = self.workers.remove(&worker).unwrap_or_default();
+        self.busy.remove(&(expires_at, worker));
+
+        for &(job, chunk) in runs.keys() {
+            self.chunks.remove(&(job, chunk, worker));
+            let count = self.jobs.get_mut(&job).expect("every run is counted");
+            *count -= 1;
+            if *count == 0 {
+                self.jobs.remove(&job);
             }
         }
         runs
     }
 
-    /// Forgets the runs of workers that have been silent for `silence_max`.
-    pub(super) fn expire_runs(&mut self, now: Instant, silence_max: Duration) {
-        while let Some((_, worker)) = self
-            .busy
-            .first()
-            .copied()
-            .filter(|(at, _)| now.since(*at) >= silence_max)
-        {
-            self.take_runs(worker);
+    /// Forgets the runs whose workers have been silent for their wait.
+    pub(super) fn expire_runs(&mut self, now: Instant) {
+        while let Some((_, worker)) = self.busy.first().copied().filter(|(at, _)| *at <= now) {
+            let mut runs = self.take_runs(worker);
+            runs.retain(|_, run| now < run.expires_at);
+            if !runs.is_empty() {
+                self.put_runs(worker, runs);
+            }
         }
     }
 
-    /// Forgets a worker that has left.
-    pub(super) fn forget(&mut self, worker: NodeId) {
-        self.take_runs(worker);
+    /// The chunks of `range` that run on a worker, and whose wait has not passed.
+    pub(super) fn awaited(
+        &self,
+        worker: NodeId,
+        job: JobId,
+        range: ChunkRange,
+        now: Instant,
+    ) -> impl Iterator<Item = u32> {
+        self.runs_in(job, range)
+            .filter(move |run| run.worker == worker && now < run.expires_at)
+            .map(|run| run.chunk)
+    }
+
+    /// Forgets a worker that has left, except the runs for which the log still waits.
+    pub(super) fn forget(&mut self, worker: NodeId, state: &State) {
+        let mut runs = self.take_runs(worker);
+        runs.retain(|(job, chunk), _| {
+            let holder = state.jobs.get(job).and_then(|job| job.holders.get(chunk));
+            holder.is_some_and(|holder| holder.of.worker == worker)
+        });
+        if !runs.is_empty() {
+            self.put_runs(worker, runs);
+        }
+
         self.contacts.remove(&worker);
         self.inputs.remove(&worker);
         self.disks.remove(&worker);
@@ -329,9 +370,7 @@ impl Presence {
 
     /// Number of a job's chunks that run, according to the last heartbeats.
     pub(super) fn running_count(&self, job: JobId) -> u64 {
-        self.jobs
-            .get(&job)
-            .map_or(0, |workers| workers.values().sum())
+        self.jobs.get(&job).copied().unwrap_or(0)
     }
 
     /// The CPU time of a running chunk so far, in microseconds.
@@ -368,41 +407,46 @@ impl Presence {
             .filter(|view| view.epoch == epoch.number)
     }
 
-    /// The chunks of a job that run at their current attempt, by chunk. If two workers report one,
-    /// the first counts.
+    /// All runs of these chunks, in the order of the chunks.
+    pub(super) fn runs_in(
+        &self,
+        job: JobId,
+        range: ChunkRange,
+    ) -> impl Iterator<Item = &ReportedRun> {
+        self.chunks
+            .range((job, range.first, NodeId::NIL)..)
+            .take_while(move |(other, chunk, _)| *other == job && range.contains(*chunk))
+            .map(|(job, chunk, worker)| &self.workers[worker].runs[&(*job, *chunk)])
+    }
+
+    /// The runs of a job that count, by chunk. If a chunk has two, this is the older one.
     pub(super) fn runs_of(
         &self,
         job: &AcceptedJob,
         within: ChunkRange,
     ) -> BTreeMap<u32, ReportedRun> {
-        let keys =
-            (job.job, within.first)..(job.job, u32::try_from(within.end()).unwrap_or(u32::MAX));
-        let workers = self
-            .jobs
-            .get(&job.job)
-            .into_iter()
-            .flat_map(BTreeMap::keys)
-            .rev();
-        let runs = workers.flat_map(|worker| self.workers[worker].runs.range(keys.clone()));
-        runs.filter(|(_, run)| run.is_current(job))
-            .map(|(_, run)| (run.chunk, *run))
-            .collect()
+        let mut runs = BTreeMap::new();
+        for run in self.runs_in(job.job, within) {
+            if run.is_current(job) {
+                let oldest = runs.entry(run.chunk).or_insert(*run);
+                if run.seniority() < oldest.seniority() {
+                    *oldest = *run;
+                }
+            }
+        }
+        runs
     }
 
     /// The same as `runs_of`, in the form of the log.
     pub(super) fn running_of(&self, job: &AcceptedJob, within: ChunkRange) -> Vec<RunningRange> {
-        let range = |ReportedRun {
-                         chunk,
-                         attempt,
-                         worker,
-                         started_at,
-                         ..
-                     }| RunningRange {
-            range: ChunkRange::one(chunk),
-            attempt,
-            worker,
-            started_at: Some(started_at),
-        };
-        self.runs_of(job, within).into_values().map(range).collect()
+        let runs = self.runs_of(job, within).into_values();
+        runs.map(|run| RunningRange {
+            range: ChunkRange::one(run.chunk),
+            attempt: run.attempt,
+            worker: run.worker,
+            started_at: Some(run.started_at),
+            wait_ms: Some(run.wait.as_millis() as u64),
+        })
+        .collect()
     }
 }

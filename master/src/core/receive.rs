@@ -95,6 +95,7 @@ impl Core {
             | ToMaster::ChangeJob(..)
             | ToMaster::AdoptResults(..)
             | ToMaster::LedgerCommand(..)
+            | ToMaster::LeaseRequest(..)
             | ToMaster::Lost(..) => self.on_request(received, false, turn),
             ToMaster::WorkerStatus(fixed, _) if fixed.num_runs > 0 => {
                 self.on_request(received, false, turn)

@@ -31,6 +31,7 @@ mod journal;
 #[cfg(test)]
 mod layout_tests;
 mod leaps;
+mod leases;
 mod ledger;
 mod limits;
 mod masters;
@@ -74,8 +75,9 @@ pub use directory::{AccountDirectory, Caller, gateway_account};
 pub use files::{FileTable, TrackedFile};
 use forget::DeletedJobs;
 pub use graphs::JobGraph;
-pub use job::{AcceptedJob, JobPlacement, event_ranges};
+pub use job::{AcceptedJob, Holder, JobPlacement, event_ranges};
 pub use job_settings::JobSettings;
+pub use leases::WorkerBoot;
 use limits::JobTallies;
 use node_index::NodeIndex;
 use outcome::Changed;
@@ -171,6 +173,9 @@ pub struct State {
     /// For each live job, the jobs that wait for its end.
     #[bilrost(ignore)]
     pub(crate) dependents: BTreeMap<JobId, BTreeSet<JobId>>,
+    /// For each boot of a worker, the chunks that name it as their holder.
+    #[bilrost(ignore)]
+    pub(crate) held: BTreeMap<WorkerBoot, BTreeSet<(JobId, u32)>>,
     /// Live jobs with a delayed start, ordered by start time.
     #[bilrost(ignore)]
     pub(crate) begins: BTreeSet<TimedJob>,
@@ -344,8 +349,14 @@ impl State {
                 changed: self.register(*record, applied),
             },
             LogRequest::Lost(lost, items) => self.lost(&lost, items, applied).into(),
-            LogRequest::Survived(items) => RequestOutcome::Changed {
-                changed: self.forgive(items),
+            LogRequest::Survived(worker, items) => RequestOutcome::Changed {
+                changed: self.record_survivors(worker, items),
+            },
+            LogRequest::Lease(list) => RequestOutcome::Changed {
+                changed: self.lease(&list, applied),
+            },
+            LogRequest::GiveUp(give_up) => RequestOutcome::Changed {
+                changed: self.give_up(give_up, applied),
             },
             LogRequest::GrantEpoch(grant) => self.grant_epoch(grant, applied).into(),
             LogRequest::ArchiveSegment(archived) => self.archive(&archived).into(),

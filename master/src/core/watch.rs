@@ -320,10 +320,12 @@ impl EncodedEvent {
     fn new(event: &LogEvent<'_>) -> Self {
         let mut to = Writer::new();
         event.encode(&mut to);
-        // Watchers of a single job do not need its definition, and may not see its environment.
+        // Watchers of a single job need neither its definition, whose environment they may not see,
+        // nor its leases.
         let job = event
             .job()
-            .filter(|_| !matches!(event, LogEvent::JobAccepted { .. }));
+            .filter(|_| !matches!(event, LogEvent::JobAccepted { .. }))
+            .filter(|_| !matches!(event, LogEvent::ChunksLeased { .. }));
         Self {
             job,
             bytes: to.bytes.into(),
@@ -451,10 +453,12 @@ fn dispatch_snapshot(state: &State) -> Vec<LogEvent<'_>> {
     }
     let mut live: Vec<&AcceptedJob> = state.jobs_live.iter().map(|job| &state.jobs[job]).collect();
     live.sort_unstable_by_key(|job| job.number);
-    events.extend(
-        live.into_iter()
-            .flat_map(|job| job_snapshot(state, job, &job.frame)),
-    );
+    for job in live {
+        events.extend(job_snapshot(state, job, &job.frame));
+        for (chunk, holder) in &job.holders {
+            events.push(job.leased_event(*chunk, holder));
+        }
+    }
     events
 }
 

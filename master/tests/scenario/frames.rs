@@ -35,6 +35,7 @@ pub fn running(
         attempt,
         worker,
         started_at: time(started_at),
+        wait_ms: None,
     }
 }
 

@@ -471,6 +471,7 @@ pub fn event_word(event: &LogEvent<'_>) -> String {
         LogEvent::ChunksWaiting {
             attempt, ranges, ..
         } => format!("waiting {} for {attempt}", ranges[0].first),
+        LogEvent::ChunksLeased { range, .. } => format!("leased {}", range.first),
         LogEvent::JobEnded { state, .. } => format!("job {state}"),
         LogEvent::EpochGranted { epoch, .. } => format!("epoch {epoch}"),
         LogEvent::NodeRegistered { node } => format!("node {}", node.name),

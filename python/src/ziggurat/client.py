@@ -329,7 +329,7 @@ class Job:
 
     def states(self) -> bytes:
         """Returns a byte for each chunk: 0 waiting, 1 running, 2 finished, 3 failed, 4 canceled, 5
-        aborted.
+        aborted, 6 stopping.
         """
         return self.client.request("GET", f"/jobs/{self.id}/states")
 

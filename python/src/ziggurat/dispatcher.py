@@ -39,7 +39,7 @@ _WARNING_SECONDS = 60
 # Seconds that canceling waits for the cluster.
 _CANCEL_SECONDS = 3
 # The values of `Job.states`. A chunk has ended if it has at least the second.
-_RUNNING, _FINISHED = 1, 2
+_RUNNING, _FINISHED, _STOPPING = 1, 2, 6
 _CAUSES = {"oom": "took too much memory", "worker_lost": "lost its worker"}
 
 
@@ -280,7 +280,7 @@ class Dispatcher:
         if _RUNNING in states:
             running.running_at = min(running.running_at, now)
         for number, batch in list(running.batches.items()):
-            if states[number - 1] >= _FINISHED:
+            if _FINISHED <= states[number - 1] < _STOPPING:
                 self._complete(running, self._persist(lambda: _row(running.job, number)), batch)
                 del running.batches[number]
                 self._news_at = now

@@ -249,4 +249,6 @@ def test_work_ends_with_its_program(body, number):
     if number == signal.SIGKILL:
         assert 0 < sum(job["chunks"]["total"] for job in live()) <= 15
         zg("job", "cancel", ",".join(str(job["number"]) for job in live()))
-    assert live() == []
+
+    assert all(job["state"] == "stopping" for job in live())
+    until(lambda: live() == [])

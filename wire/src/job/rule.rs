@@ -230,7 +230,6 @@ impl JobSpec {
             ("the memory", self.limits.memory, 1),
             ("the time limit", self.limits.time_limit_ms, 1),
             ("the interval of saves", self.outputs.save_every_ms, 1),
-            ("the crash limit", Some(self.retry.crash_limit.into()), 1),
             ("the redundancy", self.redundancy.map(u64::from), 2),
         ];
         for (what, amount, min) in amounts {

@@ -172,6 +172,23 @@ impl JobSpec {
         self.host_option().is_some()
     }
 
+    /// True if all attempts of a chunk work on the same paths of the machine, so that two of them
+    /// must never run at once.
+    pub fn shares_paths(&self) -> bool {
+        let host = &self.host;
+        host.cwd.is_some() || host.stdout.is_some() || host.stderr.is_some()
+    }
+
+    /// True if a worker needs a lease from the masters to run a chunk. See
+    /// `doc/decisions/0030-leases.md`.
+    pub fn is_leased(&self, additions: &super::JobAdditions) -> bool {
+        let is_exempt = self.command.is_noop
+            || self.redundancy.is_some()
+            || additions.copy.is_some()
+            || additions.service.is_some();
+        !is_exempt && (self.shares_paths() || self.retry.crash_limit <= 1)
+    }
+
     /// The option that keeps the job off the workers of other accounts, which show it neither their
     /// files nor a network.
     pub fn needs_own_workers(&self) -> Option<&'static str> {
@@ -442,7 +459,8 @@ pub struct RetryPolicy {
     /// Delay before the first retry. It doubles with each further retry.
     #[bilrost(3)]
     pub wait_ms: u64,
-    /// Number of lost attempts after which the chunk fails.
+    /// Number of lost attempts after which the chunk fails. 0 = it also fails if the engine ends its
+    /// run for any other reason, such as the stop of its worker.
     #[bilrost(4)]
     pub crash_limit: u32,
     /// The job is aborted if more chunks than this fail; `None` = never.

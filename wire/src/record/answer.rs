@@ -314,6 +314,9 @@ pub struct ChunkCounts {
     /// Canceled chunks that were running; also counted in `canceled`.
     #[bilrost(7)]
     pub killed: u64,
+    /// Chunks whose runs are not yet known to be gone; also counted in `canceled` or `aborted`.
+    #[bilrost(8)]
+    pub stopping: u64,
 }
 
 impl ChunkCounts {
@@ -334,6 +337,7 @@ impl ChunkCounts {
             canceled: self.canceled + other.canceled,
             aborted: self.aborted + other.aborted,
             killed: self.killed + other.killed,
+            stopping: self.stopping + other.stopping,
         }
     }
 
@@ -347,6 +351,7 @@ impl ChunkCounts {
             };
         }
         match self {
+            Self { stopping: 1.., .. } => JobState::Stopping,
             Self { canceled: 1.., .. } => JobState::Canceled,
             Self { aborted: 1.., .. } => JobState::Aborted,
             Self { failed: 1.., .. } => JobState::Failed,

@@ -19,7 +19,7 @@ use wire::{
 };
 
 use super::Worker;
-use super::event::{Action, JobDetails};
+use super::event::{Action, JobDetails, SlotIndex};
 use super::queue::{Origin, Queued};
 use super::result::EndedChunk;
 use super::settings::{JOBS_MAX, KILLS_MAX, QUEUED_RANGES_MAX, UNCONFIRMED_MAX};
@@ -305,9 +305,22 @@ impl Worker {
         let job = self.jobs.at(id).expect("the caller has added the job");
         let can_run = self.can_ever_run(job);
         if job.held.count_in(range) > 0 {
+            // Another attempt of a leased chunk may have used its files since.
+            let is_leased = job.is_leased;
+            let given_up: Vec<SlotIndex> = self
+                .slots
+                .within(id, range)
+                .filter(|(_, run)| is_leased && run.attempt < attempt)
+                .map(|(slot, _)| slot)
+                .collect();
+            for slot in given_up {
+                self.abandon_run(slot, now, actions);
+            }
+
             self.queue.raise_attempt(id, range, attempt, origin);
             self.slots.raise_attempt(id, range, attempt, origin);
-            let is_settled = |ended: &EndedChunk| !ended.is_success() && ended.attempt < attempt;
+            let is_settled =
+                |ended: &EndedChunk| (is_leased || !ended.is_success()) && ended.attempt < attempt;
             self.results
                 .drop_range(id, range, is_settled, &mut self.jobs, now, actions);
         }
@@ -578,7 +591,7 @@ impl Worker {
     }
 }
 
-fn running_item(run: &SlotRun) -> ChunkItem {
+pub(super) fn running_item(run: &SlotRun) -> ChunkItem {
     ChunkItem::new(
         run.job,
         ChunkRange::one(run.chunk),
@@ -594,7 +607,7 @@ fn fits_frame<T>(body: &[u8]) -> bool {
 }
 
 /// Merges adjacent items that form one range.
-fn merged(items: impl Iterator<Item = ChunkItem>) -> Vec<ChunkItem> {
+pub(super) fn merged(items: impl Iterator<Item = ChunkItem>) -> Vec<ChunkItem> {
     let mut merged: Vec<ChunkItem> = Vec::new();
     for item in items {
         if let Some(last) = merged.last_mut()

@@ -63,7 +63,7 @@ impl Worker {
             credit.ends_at.extend(if has_ended {
                 Some(run.started_at)
             } else {
-                run.deadline.or(job.end_after(run.started_at))
+                run.deadline.or(job.end_after(run.started_at + run.frozen))
             });
             if now.since(run.started_at) > PREFETCH_TIME {
                 *long_runs.entry(run.job).or_default() += 1;
@@ -80,8 +80,9 @@ impl Worker {
                 .or_insert(job.holding - job.running);
             let holding = queued.range.count.min(*left);
             *left -= holding;
-            let can_start =
-                u64::from(holding) <= room.count_of(&job.need) && self.ends_in_time(job, now);
+            let can_start = u64::from(holding) <= room.count_of(&job.need)
+                && self.ends_in_time(job, now)
+                && !(job.is_leased && self.lease.is_cut_off);
 
             room.take(&job.need, holding);
             credit.held.add(&job.need.resources, holding.into());
@@ -127,7 +128,7 @@ impl Worker {
 
     /// Number of further chunks that the worker accepts.
     pub(super) fn chunks_accepted(&self) -> u32 {
-        if !self.jobs.has_room() || !self.starts_chunks() {
+        if !self.jobs.has_room() || !self.starts_chunks() || self.lease.is_cut_off {
             return 0;
         }
         let held = self.queued_count() + (self.running_count() + self.results.len()) as u64;

@@ -273,6 +273,11 @@ pub enum Event<'a> {
         job: JobId,
         refusal: UserRefusal,
     },
+    /// `CLOCK_BOOTTIME` is now at least this far ahead of the core's clock, which stands still while
+    /// the machine is suspended.
+    ClockOffset {
+        offset_us: i64,
+    },
     /// Statistics of input reads so far. Sent with the next heartbeat or result.
     InputsCounted {
         counts: InputCounts,
@@ -461,6 +466,15 @@ pub enum Action {
         cpus_milli: u32,
         /// The positions of its GPUs among those of the worker.
         gpus: Vec<u32>,
+        /// The program is frozen from this time on, in microseconds of `CLOCK_BOOTTIME`. `None` =
+        /// never.
+        lease_end: Option<u64>,
+    },
+    /// Moves the `lease_end` of a run, and thaws the run if it is frozen.
+    Renew {
+        slot: SlotIndex,
+        run: u64,
+        lease_end: u64,
     },
     /// Retry a start that has failed. Answered like `Start`.
     StartAgain {

@@ -49,6 +49,12 @@ pub(super) struct WorkerJob {
     pub(super) sandbox: SandboxLevel,
     /// True if the job has no program.
     pub(super) is_noop: bool,
+    /// True if its chunks need a lease. See `lease.rs`.
+    pub(super) is_leased: bool,
+    /// True if its runs are frozen while the lease is over.
+    pub(super) freezes: bool,
+    /// True if a chunk that has run must not be returned for another attempt.
+    pub(super) runs_once: bool,
     pub(super) keep: Keep,
     /// Interval at which output directories are saved.
     pub(super) save_every: Option<Duration>,
@@ -100,6 +106,13 @@ impl WorkerJobs {
             .any(|job| job.is_noop && !job.held.is_empty())
     }
 
+    /// True if any leased chunk is here.
+    pub(super) fn has_leased(&self) -> bool {
+        self.jobs
+            .values()
+            .any(|job| job.is_leased && !job.held.is_empty())
+    }
+
     /// Removes a range from the job's held chunks.
     pub(super) fn release(&mut self, id: JobId, range: ChunkRange, now: Instant) {
         let job = self.jobs.get_mut(&id).expect("a job with chunks is known");
@@ -135,6 +148,8 @@ impl Worker {
 
         let spec = &details.spec;
         let shape = JobShape::of(spec);
+        let is_leased =
+            self.lease.is_offered && seed_peer.is_none() && spec.is_leased(&details.additions);
         let job = WorkerJob {
             need: shape.need_on(&self.kind, details.account),
             shape,
@@ -165,6 +180,9 @@ impl Worker {
                 self.settings.sandbox
             },
             is_noop: spec.command.is_noop,
+            is_leased,
+            freezes: is_leased && spec.shares_paths(),
+            runs_once: spec.retry.crash_limit == 0,
             keep: spec.outputs.keep,
             save_every: spec.outputs.save_every_ms.map(Duration::from_millis),
             idle_since: now,

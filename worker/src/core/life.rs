@@ -15,7 +15,8 @@ use super::queue::Queued;
 use super::result::EndedChunk;
 use super::retry::FailedStarts;
 use super::settings::{
-    COLLECT_TIME_MAX, HELD_DURATION_MIN, RESULT_HOLD, STOP_GRACE_MAX, UNCONFIRMED_MAX,
+    COLLECT_TIME_MAX, HELD_DURATION_MIN, RESULT_HOLD, RETURN_DELAY_MAX, STOP_GRACE_MAX,
+    UNCONFIRMED_MAX,
 };
 use super::slots::{SlotRun, StopReason};
 use super::{Timer, Worker};
@@ -99,13 +100,25 @@ impl Worker {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
+        self.fail_range(id, ALL_CHUNKS, cause, now, actions);
+    }
+
+    /// Ends the queued chunks of `range` with this cause, without starting them.
+    pub(super) fn fail_range(
+        &mut self,
+        id: JobId,
+        range: ChunkRange,
+        cause: Cause,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
         let result = ChunkResult {
             exit_code: None,
             cause,
             ..noop_result(WallTime(0))
         };
 
-        let removed = self.queue.remove(id, ALL_CHUNKS);
+        let removed = self.queue.remove(id, range);
         self.trim_holding(id);
         for queued in removed {
             let ended = EndedChunk::new(queued.attempt, queued.origin, None, result);
@@ -153,14 +166,18 @@ impl Worker {
         }
     }
 
-    /// True if the next of these queued chunks holds resources, has its files, and would end before
-    /// the worker does.
+    /// True if the next of these queued chunks holds resources, has its files and its lease, and
+    /// would end before the worker does.
     fn may_start(&self, queued: &Queued, now: Instant) -> bool {
         let job = self
             .jobs
             .at(queued.job)
             .expect("a job with chunks is known");
-        is_ready(job) && !job.is_noop && job.running < job.holding && self.ends_in_time(job, now)
+        is_ready(job)
+            && !job.is_noop
+            && job.running < job.holding
+            && self.ends_in_time(job, now)
+            && (!job.is_leased || self.lease.allows(queued))
     }
 
     /// Starts the first chunk of the queue's entry at `index`, with these GPUs.
@@ -178,6 +195,7 @@ impl Worker {
         job.running += 1;
         let need = job.need.clone();
         let seed_peer = job.seed_peer;
+        let lease_end = job.freezes.then_some(self.lease.ends_at);
         let disturbance =
             (job.staging == StagingState::Failed).then_some(Disturbance::InputMissing);
 
@@ -188,6 +206,7 @@ impl Worker {
             origin,
             since: _,
         } = self.queue.take(index, 1);
+        self.lease.on_started(job, range.first);
         self.last_run += 1;
         let run = SlotRun {
             run: self.last_run,
@@ -197,6 +216,8 @@ impl Worker {
             origin,
             load: None,
             started_at: now,
+            frozen: Duration::ZERO,
+            is_abandoned: false,
             stop: StopReason::No,
             is_evicted: false,
             failed_starts: FailedStarts::default(),
@@ -225,6 +246,7 @@ impl Worker {
             cpus,
             cpus_milli,
             gpus,
+            lease_end,
         });
 
         self.report_soon(now);
@@ -236,16 +258,14 @@ impl Worker {
 
     /// Sets the timers for a run's time limit and for the warning signal that precedes it.
     pub(super) fn set_time_limit(&mut self, slot: SlotIndex, now: Instant) {
-        let SlotRun {
-            job,
-            started_at,
-            is_warned,
-            ..
-        } = *self.slots.at(slot).expect("the slot has a run");
-        let job = self.jobs.at(job).expect("a job with chunks is known");
-        let Some(limit) = job.time_limit else {
+        let run = *self.slots.at(slot).expect("the slot has a run");
+        let job = self.jobs.at(run.job).expect("a job with chunks is known");
+        let is_frozen = self.lease.is_over && self.is_freezable(&run);
+        let Some(limit) = job.time_limit.filter(|_| !is_frozen) else {
             return self.stop_time_limit(slot);
         };
+
+        let started_at = run.started_at + run.frozen;
         self.timers.set(Timer::TimeLimit(slot), started_at + limit);
 
         // A signal sent right at the start would kill the program before it can install a handler.
@@ -257,14 +277,14 @@ impl Worker {
         // time is still ahead.
         match before
             .map(|before| started_at + (limit - before))
-            .filter(|at| !is_warned || now < *at)
+            .filter(|at| !run.is_warned || now < *at)
         {
             Some(at) => self.timers.set(Timer::Signal(slot), at),
             None => self.timers.stop(Timer::Signal(slot)),
         }
     }
 
-    fn stop_time_limit(&mut self, slot: SlotIndex) {
+    pub(super) fn stop_time_limit(&mut self, slot: SlotIndex) {
         self.timers.stop(Timer::TimeLimit(slot));
         self.timers.stop(Timer::Signal(slot));
     }
@@ -466,6 +486,10 @@ impl Worker {
                 .set(Timer::Deadline(slot), now + COLLECT_TIME_MAX);
         }
 
+        if self.is_stopping {
+            self.timers.set(Timer::Return, now + RETURN_DELAY_MAX);
+        }
+
         self.drop_save(run, actions);
         actions.push(Action::Collect { slot, run, take });
     }
@@ -587,7 +611,7 @@ impl Worker {
 }
 
 /// True if the fetching of the job's files has ended.
-fn is_ready(job: &WorkerJob) -> bool {
+pub(super) fn is_ready(job: &WorkerJob) -> bool {
     matches!(job.staging, StagingState::Ready | StagingState::Failed)
 }
 

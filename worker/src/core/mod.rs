@@ -20,6 +20,7 @@ mod disk;
 mod event;
 mod invariant;
 mod job;
+mod lease;
 mod life;
 mod memory;
 mod question;
@@ -55,6 +56,7 @@ use assignment::Assignment;
 use cpus::CpuLoads;
 use credit::ReportedCredit;
 use job::WorkerJobs;
+use lease::Lease;
 use question::Questions;
 use queue::Queue;
 use registration::LoadBalancers;
@@ -86,7 +88,7 @@ enum Timer {
     Deadline(SlotIndex),
     /// Releases results that were held back.
     Holds,
-    /// Returns all chunks of a stopping worker.
+    /// Returns all chunks of a stopping worker, unless a program is left.
     Return,
     /// The worker's end, and then the end of the wait for its last results.
     End,
@@ -116,6 +118,7 @@ pub struct Worker {
     slots: Slots,
     cpus: CpuLoads,
     results: Results,
+    lease: Lease,
     questions: Questions,
     saves: Saves,
     kind: WorkerKind,
@@ -161,6 +164,7 @@ impl Worker {
             slots: Slots::new(&kind.total),
             cpus: CpuLoads::new(&settings.cpus),
             results: Results::default(),
+            lease: Lease::default(),
             questions: Questions::default(),
             saves: Saves::new(&settings.left, now),
             kind,
@@ -185,6 +189,7 @@ impl Worker {
         let leader = self.masters.leader();
         let has_left = self.load_balancers.has_left;
         let first_action = actions.len();
+        self.check_lease(now);
 
         match event {
             Event::Received { from, .. } if has_left && self.load_balancers.contains(from) => {}
@@ -226,6 +231,7 @@ impl Worker {
             Event::DiskMeasured { usage } => self.on_disk_measured(usage, actions),
             Event::FailedOnFullDisk { run, usage } => self.on_failed_on_full_disk(run, usage),
             Event::Measured { loads } => self.on_measured(loads),
+            Event::ClockOffset { offset_us } => self.lease.clock_offset_us = offset_us,
             Event::InputsCounted { counts } => self.inputs = counts,
             Event::Disturbed { run, by } => self.slots.disturb(by, |held| held.run == run),
             Event::JobDisturbed { job, by } => self
@@ -236,6 +242,7 @@ impl Worker {
 
         if self.masters.leader() != leader {
             self.resend_all_results(now, actions);
+            self.request_lease(now, actions);
         }
         if self.is_disk_low {
             // Drop idle jobs: their cached inputs may be the only space that can be freed.
@@ -298,14 +305,24 @@ impl Worker {
         self.results.is_uploading()
     }
 
-    /// Returns the state and attempt number of a chunk if this worker holds it. Used by the
+    /// True if the chunk is queued, runs, or has an unconfirmed result on this worker. Used by the
     /// simulator's checkers.
-    pub fn holding_of(&self, job: JobId, chunk: u32) -> Option<(u8, u32)> {
-        let is_held = self
+    pub fn holds(&self, job: JobId, chunk: u32) -> bool {
+        let has_chunk = self
             .jobs
             .at(job)
             .is_some_and(|job| job.held.contains(chunk));
-        let mut items = self.held_items().filter(|_| is_held);
+        has_chunk && !self.jobs.is_seed(job)
+    }
+
+    /// Returns the state and attempt number of a chunk if this worker holds it. Used by the
+    /// simulator's checkers.
+    pub fn holding_of(&self, job: JobId, chunk: u32) -> Option<(u8, u32)> {
+        if !self.holds(job, chunk) {
+            return None;
+        }
+
+        let mut items = self.held_items();
         let item = items.find(|item| item.job() == job && item.range().contains(chunk))?;
         Some((item.state, item.attempt))
     }
@@ -386,7 +403,11 @@ impl Worker {
             ToWorker::LeaderHeartbeat(heartbeat, _) => {
                 self.masters.on_leader_heartbeat(from, &heartbeat, now);
                 self.on_restart_order(heartbeat.must_restart, actions);
+                if heartbeat.is_leader {
+                    self.lease.is_holder = heartbeat.is_holder;
+                }
             }
+            ToWorker::LeaseReply(reply, body) => self.on_lease_reply(&reply, body, now, actions),
             ToWorker::ResultConfirmed(confirmed, _) => {
                 self.on_result_confirmed(confirmed.batch, confirmed.index, now, actions);
             }
@@ -445,6 +466,7 @@ impl Worker {
         }
 
         self.report_results_if_due(now, actions);
+        self.request_lease_if_due(now, actions);
         self.send_credit_if_due(now, actions);
     }
 

@@ -152,7 +152,8 @@ impl Worker {
             return Vec::new();
         }
         let node = self.settings.node;
-        let mut messages = self.stopped_notices();
+        let mut messages = self.lease_returns();
+        messages.extend(self.stopped_notices());
         if self.running_count() == 0 && self.unconfirmed_count() == 0 {
             let leave = ChangeNode {
                 request: 1,
@@ -268,6 +269,7 @@ impl Worker {
         let Some(nodes) = self.masters.on_welcome(from, welcome, body, now, actions) else {
             return;
         };
+        self.lease.is_offered = welcome.has_leases;
         if !was_registered {
             // Any results that the masters accepted from an earlier boot of this node are at or
             // before this index.
@@ -314,6 +316,7 @@ impl Worker {
             self.send(peer, status, &running, actions);
         }
         self.send_credit(num_items, &running, now, actions);
+        self.renew_lease(now, actions);
         self.send_questions(0, actions);
         self.send_saves(now, actions);
     }

@@ -23,7 +23,8 @@ pub const HELD_DURATION_MIN: Duration = Duration::from_secs(1);
 /// Maximum time between SIGTERM and SIGKILL when the worker stops. Batch systems kill it after
 /// about 30 s.
 pub const STOP_GRACE_MAX: Duration = Duration::from_secs(20);
-/// How long a stopping worker waits for its last results before it returns all its chunks.
+/// How long a stopping worker waits for its last results, from the end of its last program, before it
+/// returns all its chunks.
 pub const RETURN_DELAY_MAX: Duration = Duration::from_secs(1);
 /// How long a worker that has reached its end waits until the results of its last runs are
 /// confirmed.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use wire::credit::{ChunkNeed, SLOTS_MAX, WorkerRoom};
 use wire::record::RunLoad;
 use wire::result::ChunkResult;
-use wire::{ChunkRange, Instant, JobId, Resources};
+use wire::{ChunkRange, Duration, Instant, JobId, Resources};
 
 use super::event::{Disturbance, KeyedRun, SlotIndex};
 use super::queue::Origin;
@@ -58,6 +58,10 @@ pub(super) struct SlotRun {
     /// What it was last measured to use.
     pub(super) load: Option<RunLoad>,
     pub(super) started_at: Instant,
+    /// Time for which it was frozen, which does not count towards its time limit.
+    pub(super) frozen: Duration,
+    /// True once the log has given it up.
+    pub(super) is_abandoned: bool,
     pub(super) stop: StopReason,
     /// True once it was killed because the disk is almost full.
     pub(super) is_evicted: bool,

@@ -186,6 +186,12 @@ impl Worker {
     /// Lets the load balancers assign all chunks of this worker elsewhere, and ends the exchange
     /// with them. The remains of the runs still go to the masters.
     pub(super) fn return_all(&mut self, actions: &mut Vec<Action>) {
+        // The end of each program sets the timer again.
+        let has_program = self.slots.runs().any(|(_, run)| run.result.is_none());
+        if has_program || self.load_balancers.has_left {
+            return;
+        }
+
         actions.extend(
             self.stopped_notices()
                 .into_iter()

@@ -1,7 +1,9 @@
 //! The start of a worker: finds out what the machine offers, and opens the parts of the shell.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
@@ -64,6 +66,7 @@ impl Shell {
         // Open the control groups first. That kills the processes left by an earlier worker, which
         // could otherwise still start a container.
         let groups = open_groups(config, node);
+        wait_for_earlier_slots(&startup.directory.left(), stop)?;
         let runtime = find_runtime(config, node);
         let containers = runtime.as_ref().ok().map(ContainerRuntime::executor);
         let masters = endpoint.connect_masters(&config.masters, &config.dir)?;
@@ -113,6 +116,7 @@ impl Shell {
             endpoint,
             clock,
             now,
+            clock_offset_us: 0,
             fixed,
             connections: BTreeMap::new(),
             stop,
@@ -128,6 +132,27 @@ impl Shell {
             actions: Vec::new(),
         })
     }
+}
+
+/// Waits until the slot processes of the previous boot have killed their runs and ended. The masters
+/// start those runs again as soon as this boot has registered.
+fn wait_for_earlier_slots(left: &Path, stop: signal::Stop) -> Result<(), ShellError> {
+    for slot in fs::read_dir(left).into_iter().flatten().flatten() {
+        let path = slot.path();
+        if sandbox::is_slot_in_use(&path) {
+            tracing::info!(slot = %path.display(), "waiting for a zg-slot process of the previous worker to end");
+        }
+
+        while sandbox::is_slot_in_use(&path) {
+            if stop.requested() {
+                return Err(
+                    "stopped while waiting for the processes of the previous worker".into(),
+                );
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+    Ok(())
 }
 
 fn open_groups(config: &Config, node: NodeId) -> Groups {

@@ -362,6 +362,7 @@ impl Scenario {
             index,
             term,
             nodes_version: 1,
+            has_leases: true,
             ..NodeWelcome::DEFAULT
         };
         self.receives(
@@ -525,6 +526,7 @@ impl Scenario {
             } => {
                 format!("start {}.{chunk} attempt {attempt} in {slot}", name(*job))
             }
+            Action::Renew { slot, .. } => format!("renew {slot}"),
             Action::StartAgain { slot, .. } => format!("start again in {slot}"),
             Action::Clean { slot, .. } => format!("clean {slot}"),
             Action::Evict {
@@ -683,6 +685,9 @@ fn message_text(frame: &[u8]) -> String {
             answer.confirmed_index,
             holds(&body[answer.credit_length as usize..])
         ),
+        Message::LeaseRequest(request, body) => {
+            format!("lease {} for {}", request.request, holds(body))
+        }
         Message::Killed(killed, _) => format!("killed {}", killed.request),
         Message::NodeHello(hello, _) => format!("hello {}", hello.request - FIRST_HELLO + 1),
         Message::ChunkSignaled(m, _) => format!("signaled {}: {}", m.request, m.was_running),

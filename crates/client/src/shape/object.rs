@@ -113,6 +113,8 @@ pub struct ChunkCountsJson {
     pub aborted: u64,
     /// Canceled chunks that were running at the time
     pub killed: u64,
+    /// Canceled or aborted chunks whose programs are not yet known to be gone
+    pub stopping: u64,
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]

@@ -8,7 +8,8 @@ use wire::running::encode_running;
 use wire::*;
 
 use super::subject::{
-    BALANCER, BOOT, CHUNKS, EPOCH, JOBS, OTHER_WORKER, WORKER, input_files, items, plain_spec, spec,
+    BALANCER, BOOT, CHUNKS, EPOCH, JOBS, MASTER, OTHER_WORKER, WORKER, input_files, items,
+    plain_spec, spec,
 };
 use crate::messages::balancer_heartbeat;
 
@@ -154,6 +155,29 @@ pub(super) fn worker_inventories() -> Vec<Vec<u8>> {
 }
 
 /// Messages from load balancers to workers and masters.
+/// A worker's request for a lease, and the master's reply.
+pub(super) fn leases() -> Vec<Vec<u8>> {
+    let items = &items(JOBS[0])[..2];
+    let request = LeaseRequest {
+        request: 1,
+        boot: BOOT,
+        num_items: 2,
+        ..LeaseRequest::DEFAULT
+    };
+    let reply = LeaseReply {
+        request: 1,
+        boot: BOOT,
+        lease_ms: 30_000,
+        num_items: 2,
+        ..LeaseReply::DEFAULT
+    };
+
+    vec![
+        request.frame(WORKER, records_bytes(items)),
+        reply.frame(MASTER, records_bytes(items)),
+    ]
+}
+
 pub(super) fn balancer_messages() -> Vec<Vec<u8>> {
     let mut frames = vec![
         InventoryRequest {

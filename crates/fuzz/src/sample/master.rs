@@ -48,6 +48,13 @@ pub fn events(submits: &[Vec<u8>; 2]) -> Vec<LogEvent<'_>> {
             is_exclusive: true,
             admitted: Vec::new(),
         },
+        LogEvent::ChunksLeased {
+            job: first,
+            worker: WORKER,
+            boot: BOOT,
+            attempt: 1,
+            range: ChunkRange::new(2, 2),
+        },
         LogEvent::HolderFreed {
             job: first,
             worker: WORKER,

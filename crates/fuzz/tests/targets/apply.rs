@@ -47,6 +47,7 @@ pub(crate) fn requests() -> Vec<Vec<u8>> {
             attempt,
             worker,
             started_at,
+            wait_ms: Some(5_000),
         }
     };
     for job in sample::JOBS {

@@ -36,7 +36,7 @@ export const jobPath = (job) => `/api/v1/jobs/${encodeURIComponent(job)}`;
 
 export const numbersOf = ({ array, chunks }) => numbering(array ?? `0-${chunks.total - 1}`);
 
-export const isCompleted = ({ state }) => !['waiting', 'running'].includes(state);
+export const isCompleted = ({ state }) => !['waiting', 'running', 'stopping'].includes(state);
 
 /** The length in an address of the form `FILE@OFFSET+LENGTH`; 0 if there is no address. */
 export const pieceLength = (address) => Number(address?.split('+')[1] ?? 0);

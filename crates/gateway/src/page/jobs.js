@@ -16,7 +16,7 @@ const REASONS_MAX = 10;
 const BAR_STATES = ['finished', 'running', 'failed', 'aborted', 'canceled'];
 
 /** The states of a job. */
-const STATES = ['waiting', 'running', 'finished', 'failed', 'canceled', 'aborted'];
+const STATES = ['waiting', 'running', 'stopping', 'finished', 'failed', 'canceled', 'aborted'];
 
 /** A bar with the share of each chunk state. */
 export function progressBar({ chunks }) {

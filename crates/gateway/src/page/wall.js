@@ -10,8 +10,8 @@ import { plural } from './text.js';
 const { a, canvas, div, p, span } = html;
 
 /** Indexed by the byte that `/api/v1/jobs/{id}/states` returns for a chunk. */
-export const STATES = ['waiting', 'running', 'finished', 'failed', 'canceled', 'aborted'];
-const [WAITING, RUNNING, FINISHED, FAILED, CANCELED, ABORTED] = STATES.keys();
+export const STATES = ['waiting', 'running', 'finished', 'failed', 'canceled', 'aborted', 'stopping'];
+const [WAITING, RUNNING, FINISHED, FAILED, CANCELED, ABORTED, STOPPING] = STATES.keys();
 /** Widths in pixels. A brick is half as high as it is wide. */
 const WIDTHS = [48, 32, 24, 16, 12, 8];
 const HEIGHT_MAX = 240;
@@ -101,7 +101,7 @@ export function wall(numbers, link, signal) {
   function paint(brick) {
     const [tally, place] = [tallies[brick], rectangle(brick)];
     // A single failed or running chunk colours its whole brick. Otherwise the brick fills up as its chunks finish.
-    const state = [FAILED, RUNNING, CANCELED, ABORTED].find((state) => tally[state]) ?? WAITING;
+    const state = [FAILED, RUNNING, STOPPING, CANCELED, ABORTED].find((state) => tally[state]) ?? WAITING;
     pen.fillStyle = colours[state];
     pen.fillRect(...place);
     if (state === WAITING && tally[FINISHED]) {

@@ -51,6 +51,7 @@ impl SlotProcess {
         }
 
         self.kill_all();
+        self.lease.set(None);
         let error_file = std::mem::take(&mut self.error_file);
         if is_out_of_memory {
             error_file.note("zg: *** oom-kill: the job has run out of memory ***\n");
@@ -182,6 +183,8 @@ impl SlotProcess {
                     self.strays.clear();
                     return false;
                 }
+                // Only the threads that this process traces report that.
+                1.. if libc::WIFSTOPPED(status) => self.lease.freezer.on_halted(pid, status),
                 // SAFETY: a child was reaped, so its usage was written.
                 1.. => self.count(pid, status, unsafe { usage.assume_init_ref() }),
             }

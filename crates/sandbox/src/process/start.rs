@@ -80,6 +80,7 @@ impl SlotProcess {
                     end: None,
                     grace: None,
                 });
+                self.lease.set(start.lease_end);
                 self.report(&SlotReport::Started {
                     run,
                     pid: main.unsigned_abs(),

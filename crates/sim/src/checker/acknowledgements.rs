@@ -122,8 +122,8 @@ fn check_effect(request: &ClientRequest, index: u64, client: &Client, history: &
         }
         ClientRequest::Cancel { job } => {
             assert!(
-                !state.jobs_live.contains(job),
-                "job {job} was canceled but is still live"
+                state.jobs.get(job).is_none_or(|job| job.open.is_empty()),
+                "job {job} was canceled but has open chunks"
             );
         }
         ClientRequest::Forget { job } => {

@@ -310,6 +310,7 @@ impl History {
         }
         for event in &applied.events {
             self.on_event(event, index, journal, machines);
+            effects.extend(self.released_by(event));
         }
 
         let Ok((_, frames)) = log::decode_entry(entry) else {
@@ -344,6 +345,26 @@ impl History {
                 _ => {}
             }
         }
+    }
+
+    /// A leased chunk runs again after each release without a result. `leases` checks that it may.
+    fn released_by(&self, event: &LogEvent<'_>) -> Vec<Effect> {
+        let LogEvent::ChunksWaiting { job, ranges, .. } = event else {
+            return Vec::new();
+        };
+
+        let is_leased = self
+            .state
+            .jobs
+            .get(job)
+            .is_some_and(|it| it.settings.is_leased);
+        let released = ranges.iter().filter(|_| is_leased);
+        released
+            .map(|range| Effect::Lost {
+                job: *job,
+                range: *range,
+            })
+            .collect()
     }
 
     fn on_event(
@@ -414,6 +435,12 @@ impl History {
             assert!(
                 journal.of_chunk(job, chunk).any(|run| is_it(&run)),
                 "chunk {chunk} of job {job} is finished, but never ran successfully on {name:?}"
+            );
+
+            let last = journal.of_chunk(job, chunk).last();
+            assert!(
+                !self.state.jobs[&job].settings.is_leased || last.as_ref().is_some_and(is_it),
+                "chunk {chunk} of job {job} is finished, but {last:?} has used its files since"
             );
         }
     }
@@ -593,7 +620,7 @@ impl History {
                 let held: Vec<u32> = job
                     .open
                     .iter()
-                    .filter(|chunk| worker.core.holding_of(id, *chunk).is_some())
+                    .filter(|chunk| worker.core.holds(id, *chunk))
                     .collect();
                 text += &format!(
                     ", {} holds {held:?}, and {assigned:?} according to the load balancer",

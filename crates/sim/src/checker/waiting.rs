@@ -121,7 +121,7 @@ impl Sample<'_> {
         let is_held = |chunk: &u32| {
             self.workers
                 .iter()
-                .any(|(_, it)| it.core.holding_of(job.job, *chunk).is_some())
+                .any(|(_, it)| it.core.holds(job.job, *chunk))
         };
         let ready = job
             .open

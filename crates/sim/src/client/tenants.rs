@@ -1,6 +1,7 @@
 //! The accounts that a client submits jobs for, and their limits.
 
 use wire::change::{AccessChange, NewInvitation, NewToken};
+use wire::owner::NamedUser;
 use wire::quota::{LimitKind, LimitSetting, QuotaChange};
 use wire::{AccountId, ClientKey, Role, Scope};
 
@@ -39,6 +40,18 @@ pub fn creation(account: AccountId) -> [AccessChange; 2] {
     ]
 }
 
+/// The request that lets the first account work on the machines' paths.
+pub fn first_user() -> AccessChange {
+    let user = NamedUser {
+        id: 1001,
+        name: "alice".into(),
+    };
+    AccessChange::SetUnixUser {
+        account: AccountId::First,
+        user: Some(user),
+    }
+}
+
 pub fn limit(account: AccountId, kind: LimitKind, amount: u64) -> QuotaChange {
     QuotaChange::Limit {
         account: Some(account),
@@ -66,6 +79,6 @@ pub fn random_setup(random: &mut Random) -> Vec<AccessChange> {
     creation(ann)
         .into_iter()
         .chain(creation(bob))
-        .chain([AccessChange::SetQuotas { changes }])
+        .chain([AccessChange::SetQuotas { changes }, first_user()])
         .collect()
 }

@@ -18,6 +18,9 @@ const COMPARED_PER_MILLE: u64 = 80;
 const NEEDS_PER_MILLE: u64 = 600;
 /// Jobs per thousand that start after another one.
 const FOLLOWS_PER_MILLE: u64 = 200;
+/// Jobs per thousand that work on the machine's paths, and that may not be repeated.
+const SHARED_PATHS_PER_MILLE: u64 = 200;
+const UNREPEATABLE_PER_MILLE: u64 = 50;
 
 impl Client {
     /// Sends the requests that are due, and draws the time of the next ones.
@@ -132,7 +135,8 @@ impl Client {
             // Files and earlier jobs belong to the operators.
             let is_plain = plan.input.is_none()
                 && plan.spec.start.after.is_empty()
-                && plan.spec.redundancy.is_none();
+                && plan.spec.redundancy.is_none()
+                && !plan.spec.has_host_options();
             if self.has_tenants && self.setup.is_empty() && is_plain {
                 plan.owner = *context.random.pick(&tenants::accounts());
             }
@@ -146,6 +150,14 @@ impl Client {
             plan.spec.redundancy = Some(context.random.between(2, 4) as u32);
         } else if context.random.happens(NEEDS_PER_MILLE) {
             plan.draw_needs(context.random);
+        }
+
+        let may_share = self.has_tenants && self.setup.is_empty() && plan.spec.redundancy.is_none();
+        if may_share && context.random.happens(SHARED_PATHS_PER_MILLE) {
+            plan.spec.host.cwd = Some(b"/shared".to_vec());
+        }
+        if context.random.happens(UNREPEATABLE_PER_MILLE) {
+            plan.spec.retry.crash_limit = 1;
         }
 
         if workload.is_about_files && !self.files.is_empty() {

@@ -95,6 +95,12 @@ impl MasterShell {
             public_key: identity.key,
             timings: Timings {
                 snapshot_entries,
+                // In a random run, shorter than the longest faults. Each master has its own.
+                give_up_ms: if identity.is_random {
+                    Duration::from_millis(context.random.between(5_000, 9_000))
+                } else {
+                    Timings::default().give_up_ms
+                },
                 ..Timings::default()
             },
             limits,

@@ -47,6 +47,7 @@ struct SimStart {
     job: JobId,
     chunk: u32,
     attempt: u32,
+    lease_end: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -56,6 +57,8 @@ struct SimProgram {
     chunk: u32,
     behaviour: Behaviour,
     started_at: Instant,
+    /// How it ends as soon as it is thawed.
+    frozen_end: Option<RunEnd>,
 }
 
 /// What a run takes, according to its job and the action that started it.
@@ -311,6 +314,7 @@ impl WorkerShell {
                 cpus: _,
                 cpus_milli,
                 gpus,
+                lease_end,
             } => {
                 let JobDetails { spec, account, .. } = &self.jobs[&job];
                 let resources = Resources {
@@ -334,10 +338,16 @@ impl WorkerShell {
                         job,
                         chunk,
                         attempt,
+                        lease_end: lease_end.map(Instant),
                     },
                     context,
                 );
             }
+            Action::Renew {
+                run,
+                lease_end,
+                slot: _,
+            } => self.renew(run, Instant(lease_end), context),
             Action::StartAgain { run, slot: _ } => {
                 let start = self
                     .unstarted
@@ -387,6 +397,20 @@ impl WorkerShell {
             Action::SendOutput { to, answer, .. } => {
                 context.send(to, answer.frame(self.identity.node, b""))
             }
+        }
+    }
+
+    fn renew(&mut self, run: u64, lease_end: Instant, context: &mut TurnContext<'_>) {
+        if let Some(start) = self.unstarted.get_mut(&run) {
+            start.lease_end = Some(lease_end);
+        }
+
+        let Some(program) = self.programs.get_mut(&run) else {
+            return;
+        };
+        context.journal.leases.insert(program.number, lease_end);
+        if let Some(end) = program.frozen_end.take() {
+            self.delay(50, 1_000, Delayed::Exited { run, end }, context);
         }
     }
 
@@ -464,6 +488,7 @@ impl WorkerShell {
             job,
             chunk,
             attempt,
+            lease_end,
         } = start;
         let details = self.jobs.get(&job).expect("the core sent the job first");
         assert!(
@@ -499,6 +524,10 @@ impl WorkerShell {
             ended: None,
         });
 
+        if let Some(lease_end) = lease_end {
+            context.journal.leases.insert(number, lease_end);
+        }
+
         if context.random.happens(behaviour.output_per_mille) {
             let line = format!("job {job} chunk {chunk} attempt {attempt}\n");
             self.kept.insert(
@@ -516,6 +545,7 @@ impl WorkerShell {
             chunk,
             behaviour,
             started_at: context.now,
+            frozen_end: None,
         };
         self.programs.insert(run, program);
         let end = RunEnd::Code(if fails { 3 } else { 0 });
@@ -528,9 +558,15 @@ impl WorkerShell {
 
     fn exited(&mut self, run: u64, end: RunEnd, context: &mut TurnContext<'_>) {
         // A program may exit by itself before a signal arrives.
-        let Some(program) = self.programs.get(&run) else {
+        let Some(program) = self.programs.get_mut(&run) else {
             return;
         };
+        let lease_end = context.journal.leases.get(&program.number);
+        if lease_end.is_some_and(|at| *at <= context.now) && end != RunEnd::Signal(9) {
+            program.frozen_end.get_or_insert(end);
+            return;
+        }
+
         if program.behaviour.is_poison {
             context.crashes_machine = true;
             return;

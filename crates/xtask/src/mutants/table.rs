@@ -234,7 +234,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         symptom: "declared lost within the grace period",
         edits: &[Edit {
             folder: MASTER,
-            code: "silence < grace",
+            code: "silence < self.config.timings.grace_ms",
             replacement: "!BUG && CODE",
         }],
     },
@@ -431,6 +431,26 @@ pub(super) const MUTANTS: &[Mutant] = &[
             folder: MASTER,
             code: ".saturating_add(Self::STALL_MIN_US)",
             replacement: ".saturating_add(if BUG { 0 } else { Self::STALL_MIN_US })",
+        }],
+    },
+    Mutant {
+        bug: "a lease lasts longer than the wait",
+        scenario: "leases::a_run_that_was_given_up_is_killed_instead_of_thawed",
+        symptom: "but is not the holder",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "wait_ms.unwrap_or(0) / 5",
+            replacement: "CODE * if BUG { 2 } else { 1 }",
+        }],
+    },
+    Mutant {
+        bug: "the success of a leased run counts after it was given up",
+        scenario: "leases::the_late_success_of_a_run_that_was_given_up_does_not_count",
+        symptom: "has used its files since",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "let accepted = if self.settings.is_leased",
+            replacement: "CODE && !BUG",
         }],
     },
 ];

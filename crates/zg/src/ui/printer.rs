@@ -457,7 +457,9 @@ fn could_not_start(chunk: &ChunkRecord, exit_code: u8) -> bool {
 fn failure_reason(chunk: &ChunkRecord) -> Option<String> {
     match chunk.state {
         ChunkState::Canceled | ChunkState::Aborted => return Some(format!("was {}", chunk.state)),
-        ChunkState::Waiting | ChunkState::Running | ChunkState::Finished => return None,
+        ChunkState::Waiting | ChunkState::Running | ChunkState::Stopping | ChunkState::Finished => {
+            return None;
+        }
         ChunkState::Failed => {}
     }
     let signal = chunk.result.and_then(|result| result.signal);

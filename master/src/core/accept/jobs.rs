@@ -55,6 +55,12 @@ impl Core {
             );
         }
 
+        if submit.spec.redundancy.is_some() && submit.spec.shares_paths() {
+            let detail = "the copies of --redundancy would write to the same paths at once: leave \
+                          out --cwd, --stdout and --stderr";
+            return refuse(ErrorCode::InvalidRequest, detail);
+        }
+
         for (id, input) in submit.body.inputs.iter().zip(&submit.spec.inputs.files) {
             let is_held = self.state.may_read(*id, owner);
             let is_known = self

@@ -1,12 +1,12 @@
-//! Checks registrations, changes of nodes and masters, and reports of lost workers.
+//! Checks registrations, changes of nodes and masters, leases, and reports of lost workers.
 
 use wire::change::{MasterStep, NodeStep};
-use wire::record::NodeRecord;
-use wire::{BootNonce, ErrorCode, Instant, Lost, NodeId};
+use wire::record::{ChunkItem, NodeRecord, records_bytes};
+use wire::{BootNonce, ChunkRange, ChunkSet, ErrorCode, FixedPart, Instant, Lost, NodeId};
 
 use super::super::Core;
 use super::super::backlog::RequestKey;
-use super::super::entry::{MasterChange, NodeChange};
+use super::super::entry::{LeaseList, MasterChange, NodeChange};
 use super::super::event::ErrorReply;
 use super::super::raft::raft_id;
 use super::super::state::Membership;
@@ -125,7 +125,32 @@ impl Core {
         PROPOSE
     }
 
-    pub(super) fn check_lost(&self, lost: &Lost, now: Instant) -> Check {
+    /// Sets `replacement` to the request with this leader's wait.
+    pub(super) fn check_lease(
+        &mut self,
+        list: &LeaseList<'_>,
+        replacement: &mut Option<Vec<u8>>,
+        now: Instant,
+    ) -> Check {
+        self.leases.on_request(list.sender(), now);
+        if !self.state.changes_leases(list) {
+            return UNCHANGED;
+        }
+
+        let wait_ms = self.wait_max().as_millis() as u64;
+        *replacement = Some(LeaseList { wait_ms, ..*list }.frame());
+        PROPOSE
+    }
+
+    /// Sets `replacement` to the request without the runs that are not given up yet. The load
+    /// balancer repeats it for those.
+    pub(super) fn check_lost(
+        &self,
+        lost: &Lost,
+        items: &[ChunkItem],
+        replacement: &mut Option<Vec<u8>>,
+        now: Instant,
+    ) -> Check {
         if let Err(outcome) = self.state.epoch.check_sender(lost) {
             return Ok(Some(outcome));
         }
@@ -137,26 +162,57 @@ impl Core {
             .get(&worker)
             .map_or(BootNonce::NONE, |record| record.boot);
         let newest = self.presence.boot(worker);
-        if registered.max(newest) > lost.worker_boot || lost.has_newer_boot || lost.was_stopped {
-            return PROPOSE;
+        let has_ended =
+            registered.max(newest) > lost.worker_boot || lost.has_newer_boot || lost.was_stopped;
+        if !has_ended {
+            self.check_silence(lost, now)?;
         }
 
-        let grace = self.config.timings.grace_ms;
+        let mut due = Vec::new();
+        for item in items.iter().filter(|item| item.range().is_within(u32::MAX)) {
+            let mut chunks: ChunkSet = match self.state.jobs.get(&item.job()) {
+                Some(job) => job.unheld(item.range()).into_iter().collect(),
+                None => std::iter::once(item.range()).collect(),
+            };
+            if !has_ended {
+                for chunk in self.presence.awaited(worker, item.job(), item.range(), now) {
+                    chunks.remove(ChunkRange::one(chunk));
+                }
+            }
+            for range in chunks.ranges() {
+                due.push(ChunkItem::new(item.job(), range, item.attempt, item.state));
+            }
+        }
+        if due.is_empty() {
+            return UNCHANGED;
+        }
+
+        let shortened = Lost {
+            num_items: due.len() as u32,
+            ..*lost
+        };
+        *replacement = Some(shortened.frame(lost.header.sender(), records_bytes(&due)));
+        PROPOSE
+    }
+
+    /// Checks that the worker is silent towards this master too. Otherwise a load balancer that is
+    /// cut off from the workers would make all running jobs fail.
+    fn check_silence(&self, lost: &Lost, now: Instant) -> Result<(), ErrorReply> {
+        let worker = lost.worker_uuid;
         let leading_since = self.leading_since.expect("only a leader checks requests");
-        // The worker must be silent towards this master too. Otherwise a load balancer that is cut
-        // off from the workers would make all running jobs fail.
         let contact = self
             .presence
             .last_contact(worker)
-            .filter(|_| newest == lost.worker_boot);
+            .filter(|_| self.presence.boot(worker) == lost.worker_boot);
+
         let silence = now.since(contact.unwrap_or(leading_since).max(leading_since));
-        if silence < grace {
+        if silence < self.config.timings.grace_ms {
             let detail = format!(
                 "the worker may be alive: it has been silent for only {} ms",
                 silence.as_millis()
             );
-            return refuse(ErrorCode::Busy, detail);
+            return Err(ErrorReply::new(ErrorCode::Busy, detail));
         }
-        PROPOSE
+        Ok(())
     }
 }

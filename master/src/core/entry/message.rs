@@ -15,8 +15,8 @@ use wire::{
 
 use super::access_change::check_access_change;
 use super::request::{
-    Adoption, Cancel, JobChange, JobShare, LogRequest, MasterChange, NodeChange, RecordedFile,
-    RequestError, ResultBatch, Submit, SubmittedGraph,
+    Adoption, Cancel, JobChange, JobShare, LeaseList, LogRequest, MasterChange, NodeChange,
+    RecordedFile, RequestError, ResultBatch, Submit, SubmittedGraph,
 };
 
 impl<'a> LogRequest<'a> {
@@ -81,6 +81,13 @@ impl<'a> LogRequest<'a> {
             ToMaster::Lost(fixed, body) => {
                 Ok(Self::Lost(fixed, records_of(body, fixed.num_items)?))
             }
+            ToMaster::LeaseRequest(fixed, body) => Ok(Self::Lease(LeaseList {
+                worker: fixed.header.sender(),
+                boot: fixed.boot,
+                number: fixed.request,
+                items: records_of(body, fixed.num_items)?,
+                wait_ms: 0,
+            })),
             ToMaster::ChangeMaster(fixed, body) => {
                 Ok(Self::ChangeMaster(MasterChange::parse(&fixed, body)?))
             }

@@ -38,8 +38,11 @@ pub enum LogRequest<'a> {
     Pin(FileId, PinStep),
     Forget(JobId),
     Expire(Expiry),
-    /// Runs that go on although their worker was declared lost; one chunk in each item.
-    Survived(&'a [ChunkItem]),
+    /// Runs of this worker that go on, although it was declared lost or another worker has started
+    /// the same chunks; one chunk in each item.
+    Survived(NodeId, &'a [ChunkItem]),
+    Lease(LeaseList<'a>),
+    GiveUp(GiveUp),
     ChangeNode(NodeChange),
     ChangeAccess(AccessChange),
     Share(JobShare),
@@ -110,6 +113,33 @@ pub struct RunningRange {
     /// `None` if unknown.
     #[bilrost(4)]
     pub started_at: Option<WallTime>,
+    /// Silence after which the canceled run is given up. `None` = nothing waits for its end.
+    #[bilrost(5)]
+    pub wait_ms: Option<u64>,
+}
+
+/// The chunks that a boot of a worker wants to start or to keep. See `wire::LeaseRequest`.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct LeaseList<'a> {
+    pub worker: NodeId,
+    pub boot: BootNonce,
+    /// Rises with each request of the boot.
+    pub number: u64,
+    pub items: &'a [ChunkItem],
+    /// Silence after which the runs that it starts are given up. The leader fills this in.
+    pub wait_ms: u64,
+}
+
+/// Gives up the runs of a boot of a worker whose wait is at most `silence_ms`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct GiveUp {
+    #[bilrost(1)]
+    pub worker: NodeId,
+    #[bilrost(2)]
+    pub boot: BootNonce,
+    /// `u64::MAX` if a newer boot has registered.
+    #[bilrost(3)]
+    pub silence_ms: u64,
 }
 
 /// Results of one job with the same attempt and state.

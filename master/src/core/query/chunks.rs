@@ -55,18 +55,24 @@ impl Core {
             .into_keys()
             .map(ChunkRange::one)
             .collect();
-        let ended = job.ended_sets().map(|(state, chunks)| StateRecord {
-            state,
-            chunks: chunks.clone(),
-        });
-        by_position(
-            std::iter::once(StateRecord {
-                state: ChunkState::Running,
-                chunks: running,
-            })
-            .chain(ended),
-            paging,
-        )
+        let mut records = vec![StateRecord {
+            state: ChunkState::Running,
+            chunks: running,
+        }];
+
+        let stopping: ChunkSet = job.stopping().map(ChunkRange::one).collect();
+        for (state, ended) in job.ended_sets() {
+            let mut chunks = ended.clone();
+            chunks.subtract(&stopping);
+            records.push(StateRecord { state, chunks });
+        }
+        if !stopping.is_empty() {
+            records.push(StateRecord {
+                state: ChunkState::Stopping,
+                chunks: stopping,
+            });
+        }
+        by_position(records.into_iter(), paging)
     }
 
     pub(super) fn segments(&self, job: &AcceptedJob, paging: Paging) -> Page<SegmentRecord> {
@@ -165,8 +171,15 @@ fn chunk_record(
     running: Option<&ReportedRun>,
 ) -> ChunkRecord {
     if !job.open.contains(chunk) {
-        return job.ended_record(chunk, accepted);
+        let mut record = job.ended_record(chunk, accepted);
+        if let Some(holder) = job.holders.get(&chunk) {
+            record.state = ChunkState::Stopping;
+            record.node = Some(holder.of.worker);
+            record.finished_at = None;
+        }
+        return record;
     }
+
     let tries = job.tries.of(chunk);
     ChunkRecord {
         chunk,
@@ -175,7 +188,7 @@ fn chunk_record(
         } else {
             ChunkState::Waiting
         },
-        attempt: tries.attempt,
+        attempt: running.map_or(tries.attempt, |run| run.attempt),
         failures: tries.failures(),
         node: running.map(|item| item.worker),
         started_at: running.map(|run| run.started_at),

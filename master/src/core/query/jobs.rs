@@ -86,7 +86,7 @@ impl Core {
             .iter()
             .filter_map(|job| job.finished_at)
             .max()
-            .filter(|_| counts.waiting + counts.running == 0);
+            .filter(|_| counts.waiting + counts.running + counts.stopping == 0);
 
         let mut used = wire::usage::MeteredUse::default();
         for job in parts.iter() {

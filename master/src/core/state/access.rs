@@ -72,6 +72,10 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
             sender.has_role(&[Role::Worker]),
             "only workers may send results",
         ),
+        ToMaster::LeaseRequest(..) => require(
+            sender.has_role(&[Role::Worker]),
+            "only workers may ask for leases",
+        ),
         ToMaster::WorkerStatus(..)
         | ToMaster::OutputRead(..)
         | ToMaster::ChunkRequeued(..)
@@ -366,7 +370,9 @@ fn check_account(
         LogRequest::Results(_)
         | LogRequest::Register(_)
         | LogRequest::Lost(..)
-        | LogRequest::Survived(_)
+        | LogRequest::Survived(..)
+        | LogRequest::Lease(_)
+        | LogRequest::GiveUp(_)
         | LogRequest::Meter(_)
         | LogRequest::GrantEpoch(_)
         | LogRequest::ArchiveSegment(_)
@@ -502,6 +508,8 @@ fn check_worker(
 
     let is_allowed = matches!(request, LogRequest::Register(record) if record.role == Role::Worker && has_own_key(record))
         || matches!(request, LogRequest::Results(results) if is_own(&results.job) || state.jobs[&results.job].has_dismissed(results.worker))
+        // A lease is granted only for the jobs that the worker serves.
+        || matches!(request, LogRequest::Lease(_))
         || matches!(request, LogRequest::ChangeNode(change) if matches!(change.step, NodeStep::Leave { .. }));
     if is_allowed {
         return Ok(());

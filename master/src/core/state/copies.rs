@@ -260,7 +260,11 @@ impl State {
         }
 
         for (job, (address, agreement)) in served {
-            let Some(known) = self.jobs.get_mut(&job).filter(|known| known.is_live()) else {
+            let Some(known) = self
+                .jobs
+                .get_mut(&job)
+                .filter(|known| !known.open.is_empty())
+            else {
                 let stamp = self.stamp.0;
                 let ended = self
                     .ledger

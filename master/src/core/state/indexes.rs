@@ -9,7 +9,7 @@ use super::definitions::Definitions;
 use super::limits::JobTallies;
 use super::node_index::NodeIndex;
 use super::timed_job::TimedJob;
-use super::{AcceptedJob, State};
+use super::{AcceptedJob, State, WorkerBoot};
 
 impl State {
     /// For each job, the jobs that wait for its end.
@@ -21,6 +21,16 @@ impl State {
             }
         }
         dependents
+    }
+
+    pub(super) fn find_held(&self) -> BTreeMap<WorkerBoot, BTreeSet<(JobId, u32)>> {
+        let mut held = BTreeMap::<WorkerBoot, BTreeSet<_>>::new();
+        for (id, job) in &self.jobs {
+            for (chunk, holder) in &job.holders {
+                held.entry(holder.of).or_default().insert((*id, *chunk));
+            }
+        }
+        held
     }
 
     pub(super) fn find_graph_numbers(&self) -> BTreeMap<u64, JobId> {
@@ -114,7 +124,7 @@ impl State {
             assert_eq!(
                 self.jobs_live.contains(id),
                 job.is_live(),
-                "job {id} is live exactly while it has open chunks"
+                "job {id} is live exactly while it has open or stopping chunks"
             );
         }
 
@@ -150,6 +160,7 @@ impl State {
     fn check_indexes(&self) {
         assert_eq!(self.graph_numbers, self.find_graph_numbers());
         assert_eq!(self.dependents, self.find_dependents());
+        assert_eq!(self.held, self.find_held());
         assert_eq!(self.begins, self.find_begins());
         assert_eq!(self.shared_files, self.find_shared_files());
         assert_eq!(self.paid, self.find_paid());

@@ -3,6 +3,7 @@
 mod changes;
 mod chunks;
 mod dependencies;
+mod holders;
 mod message;
 mod remains;
 
@@ -30,6 +31,7 @@ use changes::TERMINAL;
 pub use changes::{ChunkHolder, JobChanges, event_ranges};
 use dependencies::Dependencies;
 pub use dependencies::EndedChunks;
+pub use holders::{Holder, Release};
 use remains::Remains;
 
 /// A job that the log has accepted.
@@ -159,6 +161,9 @@ pub struct AcceptedJob {
     /// different outputs.
     #[bilrost(40)]
     pub wrong_chunk: Option<u32>,
+    /// By chunk, the leased and the canceled runs that are not known to be gone.
+    #[bilrost(41)]
+    pub holders: BTreeMap<u32, Holder>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
@@ -249,6 +254,7 @@ impl AcceptedJob {
             kept_copies: Vec::new(),
             last_failure: None,
             pinned_owner: None,
+            holders: BTreeMap::new(),
         }
     }
 
@@ -382,8 +388,9 @@ impl AcceptedJob {
         ChunkRange::new(0, self.settings.chunk_count)
     }
 
+    /// True while a chunk is open or stopping.
     pub fn is_live(&self) -> bool {
-        !self.open.is_empty()
+        !self.open.is_empty() || !self.holders.is_empty()
     }
 
     /// Number of chunks in each state. Running chunks count as waiting, because the log does not
@@ -399,6 +406,7 @@ impl AcceptedJob {
             canceled,
             aborted,
             killed: self.killed,
+            stopping: self.stopping().count() as u64,
         }
     }
 
@@ -485,6 +493,10 @@ impl AcceptedJob {
             && union.len() == total
             && counts_hold
             && are_canceled
+            && self
+                .holders
+                .keys()
+                .all(|chunk| self.range().contains(*chunk))
             && self.killed <= self.ended_counts[2]
             && self.reused <= self.ended_counts[0]
             && are_failed

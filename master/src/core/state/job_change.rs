@@ -55,6 +55,8 @@ impl State {
     }
 
     pub(super) fn cancel(&mut self, cancel: &Cancel, applied: &mut AppliedEntry<'_>) -> Changed {
+        self.hold_canceled(cancel);
+
         let stamp = self.stamp;
         let changes = self.change(cancel.job, |job| {
             job.cancel(cancel.range, &cancel.running, stamp)

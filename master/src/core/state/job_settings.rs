@@ -41,6 +41,8 @@ pub struct JobSettings {
     pub secrets: Vec<(String, String)>,
     /// See `JobSpec::host_option`.
     pub has_host_options: bool,
+    /// See `JobSpec::is_leased`.
+    pub is_leased: bool,
     /// See `JobSpec::needs_own_workers`.
     pub needs_own_workers: Option<&'static str>,
     pub after: Vec<Dependency>,
@@ -74,6 +76,11 @@ impl JobSettings {
         command
     }
 
+    /// True if only `--retries` starts a chunk again that has run.
+    pub fn runs_once(&self) -> bool {
+        self.retry.crash_limit == 0
+    }
+
     pub fn is_transfer(&self) -> bool {
         self.command.split(|byte| *byte == b' ').next() == Some(TRANSFER_NAME)
     }
@@ -101,6 +108,7 @@ impl JobSettings {
                     .collect(),
             },
             has_host_options: spec.has_host_options(),
+            is_leased: spec.is_leased(additions),
             needs_own_workers: spec.needs_own_workers(),
             after: spec.start.after.clone(),
             redundancy: spec.redundancy,
@@ -115,6 +123,14 @@ impl JobSettings {
             attempt: tries.attempt.checked_add(1)?,
             ..tries
         };
+        let is_cut_short = matches!(
+            result.cause,
+            Cause::Requeued | Cause::Interrupted | Cause::WorkerEnded
+        );
+        if is_cut_short && self.runs_once() && result.duration_us > 0 {
+            return None;
+        }
+
         if matches!(result.cause, Cause::Requeued | Cause::Interrupted) {
             return Some(Tries {
                 stops: tries.stops + 1,

@@ -147,7 +147,7 @@ impl State {
         let job = job.ok_or(RequestOutcome::UnknownJob { job: id })?;
         let number = job.number;
         let why = match job {
-            _ if !job.is_live() => "has ended",
+            _ if job.open.is_empty() => "has ended",
             _ if job.settings.copy.is_some() => "is a copy of another job",
             _ if !job.control.is_held => "is not held: submit it with --hold",
             _ if !job.copies.is_empty() => "has copies already",

@@ -3,10 +3,10 @@
 
 use wire::record::ChunkItem;
 use wire::run::Alike;
-use wire::{AccountId, JobId, Lost, StatusState};
+use wire::{AccountId, JobId, Lost, NodeId, StatusState};
 
 use super::super::entry::ResultBatch;
-use super::job::{ChunkHolder, JobChanges};
+use super::job::{ChunkHolder, JobChanges, Release};
 use super::{AcceptedJob, AppliedEntry, Changed, RequestOutcome, State};
 
 impl State {
@@ -50,6 +50,13 @@ impl State {
                 .keep_digests(runs);
         }
 
+        // A stopping job ends with its last holder. It is metered first, while it is still live.
+        let (stopped, reported): (Vec<_>, Vec<_>) = self
+            .reported(results)
+            .into_iter()
+            .partition(|(_, chunk)| !self.jobs[&id].open.contains(*chunk));
+        self.release_all(&reported, Release::Reported, applied);
+
         let mut changes = self.change(id, |job| {
             if is_success {
                 job.succeed(worker, attempt, runs, stamp)
@@ -59,7 +66,7 @@ impl State {
                 JobChanges::default()
             }
         })?;
-        changes.holder = (state == StatusState::Failed).then_some(ChunkHolder {
+        changes.holder = results.changes_chunks().then_some(ChunkHolder {
             worker,
             boot,
             attempt_max: attempt,
@@ -86,7 +93,9 @@ impl State {
         self.release_files(id, &unused);
         self.note_remains(id);
 
-        Ok(self.finish_changes(id, changes, applied) + remains)
+        let changed = self.finish_changes(id, changes, applied);
+        self.release_all(&stopped, Release::Reported, applied);
+        Ok(changed + remains)
     }
 
     /// Records the files of a batch, and keeps those that hold accepted results or remains.
@@ -168,29 +177,36 @@ impl State {
         };
         let is_crash = !lost.was_stopped;
 
+        let stamp = self.stamp;
         let mut changed = 0;
         for item in items {
-            let stamp = self.stamp;
             // A load balancer that lags may name a deleted job.
-            let change =
-                |job: &mut AcceptedJob| job.lose(item.range(), item.attempt, is_crash, stamp);
-            let Ok(mut changes) = self.change(item.job(), change) else {
+            let job = self.jobs.get(&item.job());
+            let Some(job) = job.filter(|_| item.range().is_within(u32::MAX)) else {
                 continue;
             };
-            changes.holder = Some(holder);
-            changed += self.finish_changes(item.job(), changes, applied);
+
+            // A load balancer takes a removed worker for stopped, so it cannot release a holder.
+            for range in job.unheld(item.range()) {
+                let change = |job: &mut AcceptedJob| job.lose(range, item.attempt, is_crash, stamp);
+                let Ok(mut changes) = self.change(item.job(), change) else {
+                    continue;
+                };
+                changes.holder = Some(holder);
+                changed += self.finish_changes(item.job(), changes, applied);
+            }
         }
         Ok(changed)
     }
 
-    /// Stops counting the crashes that these runs have survived. Returns their number.
-    pub(super) fn forgive(&mut self, items: &[ChunkItem]) -> u64 {
+    /// Makes these runs of a worker the survivors of their chunks. Returns their number.
+    pub(super) fn record_survivors(&mut self, worker: NodeId, items: &[ChunkItem]) -> u64 {
         let mut count = 0;
         for item in items {
-            let forgiven = self.change(item.job(), |job| {
-                job.forgive(item.range().first, item.attempt)
+            let is_recorded = self.change(item.job(), |job| {
+                job.record_survivor(item.range().first, worker, item.attempt)
             });
-            count += u64::from(forgiven.unwrap_or(false));
+            count += u64::from(is_recorded.unwrap_or(false));
         }
         count
     }

@@ -98,6 +98,7 @@ impl State {
 
         self.graph_numbers = self.find_graph_numbers();
         self.dependents = self.find_dependents();
+        self.held = self.find_held();
         self.begins = self.find_begins();
         self.shared_files = self.find_shared_files();
         self.paid = self.find_paid();

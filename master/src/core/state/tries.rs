@@ -3,8 +3,8 @@
 //! Only chunks beyond their first attempt are stored, as ranges: a lost worker affects whole
 //! ranges.
 
-use wire::ChunkRange;
 use wire::range_map::RangeMap;
+use wire::{ChunkRange, NodeId};
 
 /// How often a chunk has been tried.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
@@ -25,6 +25,20 @@ pub struct Tries {
     /// Number of the stops at which the worker had reached its end.
     #[bilrost(5)]
     pub worker_ends: u32,
+    #[bilrost(6)]
+    pub survivor: Option<Survivor>,
+}
+
+/// A run that goes on although its chunk was started again, or is about to be.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct Survivor {
+    #[bilrost(1)]
+    pub worker: NodeId,
+    #[bilrost(2)]
+    pub attempt: u32,
+    /// The chunk's attempt when the run was recorded. Its failure elsewhere uses no retry.
+    #[bilrost(3)]
+    pub met: u32,
 }
 
 impl Tries {
@@ -34,7 +48,31 @@ impl Tries {
         stops: 0,
         last_crash: None,
         worker_ends: 0,
+        survivor: None,
     };
+
+    /// True if this run is the survivor. Its worker may have been assigned a later attempt since.
+    pub fn is_survivor(self, worker: NodeId, attempt: u32) -> bool {
+        self.survivor.is_some_and(|survivor| {
+            survivor.worker == worker && (survivor.attempt..=self.attempt).contains(&attempt)
+        })
+    }
+
+    /// True if the failure of this run changes the chunk.
+    pub fn counts(self, worker: NodeId, attempt: u32) -> bool {
+        attempt == self.attempt || self.is_survivor(worker, attempt)
+    }
+
+    /// The counters after the current attempt has ended, if it had met the survivor.
+    pub fn after_meeting(self) -> Option<Self> {
+        self.survivor
+            .filter(|survivor| survivor.met == self.attempt)?;
+        Some(Self {
+            attempt: self.attempt.checked_add(1)?,
+            stops: self.stops.saturating_add(1),
+            ..self
+        })
+    }
 
     /// Number of earlier attempts that failed, not counting crashes and stops.
     pub fn failures(self) -> u32 {

@@ -44,6 +44,8 @@ pub(crate) struct CurrentRun {
     pub(crate) level: SandboxLevel,
     /// The CPUs that it may use.
     pub(crate) cpus: Vec<u32>,
+    /// See `StartProgram::lease_end`.
+    pub(crate) lease_end: Option<u64>,
     /// Lengths of the standard output and error that were last saved, in bytes.
     pub(crate) saved: (u64, u64),
     /// The number of the save that is being uploaded, and the stream lengths that it covers.
@@ -70,6 +72,7 @@ impl CurrentRun {
             mount: None,
             level,
             cpus: Vec::new(),
+            lease_end: None,
             saved: (0, 0),
             saving: None,
             is_recorded: false,

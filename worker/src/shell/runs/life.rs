@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError};
+use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError, StartProgram};
 use wire::Duration;
 use wire::{JobId, SandboxLevel};
 
@@ -29,7 +29,13 @@ const NOT_FOR_SALE: &str = "cannot run the program: this worker has no sandbox, 
 
 impl Shell {
     /// Puts a run into its slot, and starts it once its files are staged.
-    pub(crate) fn start(&mut self, index: SlotIndex, mut run: ChunkRun, cpus: Vec<u32>) {
+    pub(crate) fn start(
+        &mut self,
+        index: SlotIndex,
+        mut run: ChunkRun,
+        cpus: Vec<u32>,
+        lease_end: Option<u64>,
+    ) {
         run.node = self.runs.environment.name.clone();
         if run.job.has_inputs_for_each() {
             run.inputs = JobId::now();
@@ -91,6 +97,7 @@ impl Shell {
             foreign_directory,
             note,
             cpus,
+            lease_end,
             is_staging,
             ..CurrentRun::new(run, level)
         };
@@ -231,7 +238,10 @@ impl Shell {
             &place,
             current.image.as_deref(),
         ) {
-            Ok(start) => start,
+            Ok(start) => StartProgram {
+                lease_end: current.lease_end,
+                ..start
+            },
             Err(why) => return self.give_up(index, format!("cannot run the program: {why}")),
         };
 
@@ -339,6 +349,15 @@ impl Shell {
             }) => {
                 self.on_packed(slot, number, is_interrupted);
                 self.settle()
+            }
+            SlotEvent::Reported(SlotReport::Interrupted { run }) => {
+                tracing::warn!(
+                    slot,
+                    run,
+                    "killed a run whose lease has ended: it has a tracer, so it cannot be frozen"
+                );
+                let by = Disturbance::Temporary;
+                self.step(Event::Disturbed { run, by })
             }
             SlotEvent::Reported(SlotReport::Signaled) => self.step(Event::SlotSignaled { slot }),
             SlotEvent::Died { unfinished, .. } if unfinished.is_empty() => {

@@ -206,6 +206,16 @@ impl Slot {
         }
     }
 
+    pub(crate) fn renew(&mut self, run: u64, lease_end: u64) {
+        // The program may not have been started yet.
+        if let Some(current) = &mut self.current {
+            current.lease_end = Some(lease_end);
+        }
+        if let Some(link) = &mut self.link {
+            link.renew(run, lease_end);
+        }
+    }
+
     pub(crate) fn stop_pack(&mut self, run: u64) {
         if let Some(link) = self.link_of_ending() {
             link.stop_pack(run);

@@ -71,7 +71,7 @@ json_form!(ToString::to_string, { "type": "string", "enum": ["all", "streams", "
 json_form!(
     |count| count.0,
     { "type": "integer", "minimum": Self::MIN, "maximum": u32::MAX },
-    Count, Count<1>, Count<2>
+    Count, Count<2>
 );
 json_form!(
     |priority| priority.0,

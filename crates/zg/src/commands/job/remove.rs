@@ -32,7 +32,11 @@ impl RemoveCommand {
         }
         if let Some(live) = jobs.iter().find(|job| !job.state.is_terminal()) {
             let message = format!("job {} has not ended; no job was forgotten", live.number);
-            let hint = format!("Cancel it first: zg job cancel {}", live.number);
+            let hint = if live.state == wire::JobState::Stopping {
+                format!("It is stopping. Wait for that: zg job wait {}", live.number)
+            } else {
+                format!("Cancel it first: zg job cancel {}", live.number)
+            };
             return Err(Failure::new(ErrorCode::InvalidRequest, message)
                 .exit(1)
                 .hint(hint));

@@ -35,6 +35,8 @@ pub struct JobChanges {
     pub(super) control: Option<JobControl>,
     /// Ended chunks, by `TERMINAL` state.
     pub(super) ended: [Vec<ChunkRange>; 4],
+    /// A chunk that had ended before, and whose run is now known to be gone.
+    pub(super) stopped: Option<u32>,
     /// Final state and time, if the last chunk ended.
     pub(super) job_ended: Option<JobEnd>,
     /// Number of chunks whose state or attempt changed.

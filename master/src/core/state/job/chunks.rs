@@ -10,7 +10,7 @@ use wire::{Cause, ChunkRange, ChunkState, JobId, NodeId, WallTime};
 
 use super::super::super::entry::{RequestError, RunningRange};
 use super::super::canceled::CanceledRun;
-use super::super::tries::Tries;
+use super::super::tries::{Survivor, Tries};
 use super::changes::{JobChanges, JobEnd, Retry, TERMINAL};
 use super::dependencies::{EndedChunks, Settled};
 use super::{AcceptedJob, FailedRun};
@@ -32,7 +32,8 @@ impl AcceptedJob {
         )))
     }
 
-    /// Applies successful results. The attempt does not matter: the first accepted result wins.
+    /// Applies successful results. The first accepted result wins, whatever its attempt, unless the
+    /// job is leased: a later attempt may have overwritten the files of an earlier one.
     pub fn succeed(
         &mut self,
         worker: NodeId,
@@ -42,17 +43,25 @@ impl AcceptedJob {
     ) -> JobChanges {
         let mut changes = JobChanges::default();
         for run in runs {
-            for range in self.open_in(run.range()) {
+            let accepted = if self.settings.is_leased {
+                let pieces = self.decided_by(worker, attempt, run.range());
+                pieces.into_iter().map(|(piece, _)| piece).collect()
+            } else {
+                self.open_in(run.range())
+            };
+            for range in accepted {
                 self.accept(worker, attempt, range, run);
                 self.end(range, ChunkState::Finished, &mut changes);
             }
+
+            changes.freed.extend(self.open.ranges_in(run.range()));
         }
 
         self.finish(stamp, &mut changes);
         changes
     }
 
-    /// Applies failures of one attempt. Each chunk whose current attempt is `attempt` is retried or
+    /// Applies failures of one attempt. Each chunk for which this attempt counts is retried or
     /// marked as failed; others are unaffected. `memory_max` is the memory of the largest worker,
     /// in bytes; retries never request more.
     pub fn fail(
@@ -79,9 +88,16 @@ impl AcceptedJob {
                     result,
                 });
             }
-            for (piece, tries) in self.open_at(run.range(), attempt) {
+            for (piece, mut tries) in self.decided_by(worker, attempt, run.range()) {
+                if tries.is_survivor(worker, attempt) {
+                    tries.survivor = None;
+                } else if let Some(excused) = tries.after_meeting() {
+                    self.wait_again(piece, excused, 0, &mut changes);
+                    continue;
+                }
+
                 self.grow(piece, tries, run, memory_max, &mut changes);
-                self.fail_piece(worker, piece, tries, run, &mut changes);
+                self.fail_piece(worker, attempt, piece, tries, run, &mut changes);
             }
         }
 
@@ -120,6 +136,7 @@ impl AcceptedJob {
     fn fail_piece(
         &mut self,
         worker: NodeId,
+        attempt: u32,
         piece: ChunkRange,
         tries: Tries,
         run: &Run,
@@ -149,7 +166,7 @@ impl AcceptedJob {
                 };
                 self.wait_again(range, again, wait_ms, changes);
             } else {
-                self.accept(worker, tries.attempt, range, run);
+                self.accept(worker, attempt, range, run);
                 self.end(range, ChunkState::Failed, changes);
             }
         }
@@ -166,7 +183,7 @@ impl AcceptedJob {
     ) -> JobChanges {
         let mut changes = JobChanges::default();
         changes.freed.extend(self.open_in(range));
-        for (piece, tries) in self.open_at(range, attempt) {
+        for (piece, tries) in self.open_where(range, |tries| tries.attempt == attempt) {
             let crashes = tries.crashes + u32::from(is_crash);
             let stops = tries.stops + u32::from(!is_crash);
             if is_crash && crashes >= self.settings.retry.crash_limit || attempt == u32::MAX {
@@ -207,32 +224,40 @@ impl AcceptedJob {
 
     /// True if the chunk's last crash was counted although this attempt ran then and still runs.
     pub fn has_survived(&self, chunk: u32, attempt: u32) -> bool {
-        self.open.contains(chunk)
-            && self
-                .tries
-                .of(chunk)
-                .last_crash
-                .is_some_and(|last| (1..=last).contains(&attempt))
+        let last_crash = self.tries.of(chunk).last_crash;
+        last_crash.is_some_and(|last| (1..=last).contains(&attempt))
     }
 
-    /// Stops counting the chunk's last crash towards the limit, if this attempt has survived it.
-    pub fn forgive(&mut self, chunk: u32, attempt: u32) -> bool {
+    /// True if `record_survivor` would record this run. An earlier attempt that was not lost has
+    /// reported its failure, so it only seems to run.
+    pub fn may_survive(&self, chunk: u32, worker: NodeId, attempt: u32) -> bool {
         let tries = self.tries.of(chunk);
-        let has_survived = self.has_survived(chunk, attempt);
-        if has_survived {
-            let crashes = tries.crashes.saturating_sub(1);
-            let stops = tries.stops.saturating_add(1);
-            self.tries.set(
-                ChunkRange::one(chunk),
-                Tries {
-                    crashes,
-                    stops,
-                    last_crash: None,
-                    ..tries
-                },
-            );
+        let is_new = attempt == tries.attempt && !tries.is_survivor(worker, attempt);
+        !self.settings.is_leased
+            && self.open.contains(chunk)
+            && (is_new || self.has_survived(chunk, attempt))
+    }
+
+    /// Makes a run the survivor of its chunk. A crash that it has survived no longer counts towards
+    /// the limit.
+    pub fn record_survivor(&mut self, chunk: u32, worker: NodeId, attempt: u32) -> bool {
+        if !self.may_survive(chunk, worker, attempt) {
+            return false;
         }
-        has_survived
+
+        let mut tries = self.tries.of(chunk);
+        if self.has_survived(chunk, attempt) {
+            tries.crashes = tries.crashes.saturating_sub(1);
+            tries.stops = tries.stops.saturating_add(1);
+            tries.last_crash = None;
+        }
+        tries.survivor = Some(Survivor {
+            worker,
+            attempt,
+            met: tries.attempt,
+        });
+        self.tries.set(ChunkRange::one(chunk), tries);
+        true
     }
 
     /// Cancels all chunks of the range that have not ended. `running` lists the running chunks and
@@ -251,7 +276,8 @@ impl AcceptedJob {
             let Some(within) = item.range.within(range) else {
                 continue;
             };
-            for (piece, _) in self.open_at(within, item.attempt) {
+            let counted = self.open_where(within, |tries| tries.counts(worker, item.attempt));
+            for (piece, _) in counted {
                 self.killed += u64::from(piece.count);
                 self.canceled.keep(
                     piece,
@@ -306,14 +332,30 @@ impl AcceptedJob {
         self.open.ranges_in(range).collect()
     }
 
-    /// The open chunks in `range` that are at this attempt, split into ranges with equal `Tries`.
-    fn open_at(&self, range: ChunkRange, attempt: u32) -> Vec<(ChunkRange, Tries)> {
+    /// The open chunks in `range` whose `Tries` are selected, split into ranges with equal `Tries`.
+    fn open_where(
+        &self,
+        range: ChunkRange,
+        is_selected: impl Fn(Tries) -> bool,
+    ) -> Vec<(ChunkRange, Tries)> {
         let pieces = self
             .open
             .ranges_in(range)
             .flat_map(|open| self.tries.pieces(open));
-        pieces
-            .filter(|(_, tries)| tries.attempt == attempt)
+        pieces.filter(|(_, tries)| is_selected(*tries)).collect()
+    }
+
+    /// The open chunks in `range` for which the result of this run counts. Its own holder was
+    /// released before, so any holder is another run.
+    fn decided_by(
+        &self,
+        worker: NodeId,
+        attempt: u32,
+        range: ChunkRange,
+    ) -> Vec<(ChunkRange, Tries)> {
+        self.unheld(range)
+            .into_iter()
+            .flat_map(|part| self.open_where(part, |tries| tries.counts(worker, attempt)))
             .collect()
     }
 
@@ -373,7 +415,7 @@ impl AcceptedJob {
         changes.changed += u64::from(range.count);
     }
 
-    /// Aborts the job if too many chunks have failed, and ends it if no chunk is open.
+    /// Aborts the job if too many chunks have failed, and ends it if no chunk is open or stopping.
     pub(in crate::core::state) fn finish(&mut self, stamp: WallTime, changes: &mut JobChanges) {
         let failed = self.ended_counts[1];
         if changes.changed > 0
@@ -388,7 +430,7 @@ impl AcceptedJob {
             }
         }
 
-        if changes.changed > 0 && self.open.is_empty() {
+        if self.finished_at.is_none() && !self.is_live() {
             self.finished_at = Some(stamp);
             changes.job_ended = Some(JobEnd {
                 state: self.counts().job_state(),

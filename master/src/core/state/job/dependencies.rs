@@ -21,7 +21,7 @@ struct OpenDependency {
     waiting: ChunkSet,
 }
 
-/// The ended chunks of a job, and its final state if the whole job has ended.
+/// The ended chunks of a job that are not stopping, and its final state if the whole job has ended.
 #[derive(Default, Debug)]
 pub struct EndedChunks {
     finished: Vec<ChunkRange>,
@@ -52,7 +52,7 @@ impl EndedChunks {
             ..Self::default()
         };
         for (state, set) in job.ended_sets() {
-            ended.add(state, set.ranges());
+            ended.add(state, set.ranges().flat_map(|range| job.unheld(range)));
         }
         ended
     }
@@ -65,7 +65,11 @@ impl EndedChunks {
             ..Self::default()
         };
         for (state, ranges) in TERMINAL.into_iter().zip(changes.ended()) {
-            ended.add(state, ranges.iter().copied());
+            ended.add(state, ranges.iter().flat_map(|range| job.unheld(*range)));
+        }
+        if let Some(chunk) = changes.stopped {
+            let state = job.ended_state(chunk).expect("the chunk has ended");
+            ended.add(state, std::iter::once(ChunkRange::one(chunk)));
         }
         ended
     }

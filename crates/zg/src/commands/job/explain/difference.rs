@@ -54,7 +54,10 @@ fn describe_wrong(
     let worker = match wrong.as_ref().and_then(|run| run.node) {
         Some(id) => {
             let known = connection.nodes()?.into_iter().find(|node| node.node == id);
-            known.map_or_else(|| id.to_string(), |node| printable(node.name.as_bytes()))
+            known.map_or_else(
+                || id.to_string(),
+                |node| printable(node.full_name().as_bytes()),
+            )
         }
         None => "an unknown worker".into(),
     };

@@ -1,0 +1,150 @@
+//! Renews the leases of workers, and decides when their runs are given up.
+//!
+//! A lease counts from the sending of its request, and the wait from its arrival or later. So a run
+//! is frozen before it is given up. See `doc/decisions/0030-leases.md`.
+
+use std::collections::BTreeMap;
+
+use wire::record::{ChunkItem, holding, records_bytes};
+use wire::{ChunkRange, Duration, ErrorCode, FixedPart, Instant, Kind, LeaseReply};
+
+use super::Core;
+use super::backlog::RequestKey;
+use super::entry::GiveUp;
+use super::event::{ErrorReply, LogLevel, Turn};
+use super::state::{AcceptedJob, WorkerBoot};
+
+/// A run that is not leased waits this part of its age.
+const AGE_DIVISOR: u32 = 10;
+/// A longer time between two ticks means that this master did not run, and so could not receive.
+const TICK_GAP_MAX: Duration = Duration::from_secs(1);
+
+/// The silence of holders towards this leader.
+#[derive(Debug, Default)]
+pub(super) struct LeaseWatch {
+    /// Time of each holder's last `lease_request`, or at which this leader first saw the holder.
+    silent_since: BTreeMap<WorkerBoot, Instant>,
+    checked_at: Option<Instant>,
+}
+
+impl LeaseWatch {
+    pub(super) fn on_request(&mut self, from: WorkerBoot, now: Instant) {
+        self.silent_since.insert(from, now);
+    }
+
+    /// Takes the time for which this master was paused out of every silence.
+    fn skip_pause(&mut self, now: Instant) {
+        let gap = self.checked_at.replace(now).map(|before| now.since(before));
+        let Some(gap) = gap.filter(|gap| *gap > TICK_GAP_MAX) else {
+            return;
+        };
+        for since in self.silent_since.values_mut() {
+            *since = (*since + gap).min(now);
+        }
+    }
+}
+
+impl Core {
+    /// The silence after which a leased run is given up.
+    pub(super) fn wait_max(&self) -> Duration {
+        let timings = &self.config.timings;
+        timings.give_up_ms.max(timings.grace_ms)
+    }
+
+    /// The silence after which a run of this age is given up.
+    pub(super) fn wait_for(&self, job: &AcceptedJob, age: Duration) -> Duration {
+        if job.settings.is_leased {
+            return self.wait_max();
+        }
+        (age / AGE_DIVISOR).clamp(self.config.timings.grace_ms, self.wait_max())
+    }
+
+    /// Gives up the runs of holders that have been silent for too long, or have restarted.
+    pub(super) fn consider_holders(&mut self, turn: &mut Turn<'_>) {
+        if !self.is_ready() {
+            return;
+        }
+        let now = turn.now;
+        self.leases.skip_pause(now);
+
+        let held = &self.state.held;
+        let silent_since = &mut self.leases.silent_since;
+        silent_since.retain(|holder, _| held.contains_key(holder));
+        for holder in held.keys() {
+            silent_since.entry(*holder).or_insert(now);
+        }
+
+        let due: Vec<GiveUp> = self
+            .leases
+            .silent_since
+            .iter()
+            .filter_map(|(holder, since)| self.give_up_of(*holder, now.since(*since)))
+            .collect();
+        for give_up in due {
+            let worker = give_up.worker;
+            let key = RequestKey::GiveUp { worker };
+            if !self.is_disk_full && !self.backlog.contains(key) {
+                let line = format!("giving up runs of boot {:x} of {worker}", give_up.boot.0);
+                turn.log(LogLevel::Info, line);
+                self.propose_own(key, Kind::Lost, give_up.frame());
+            }
+        }
+    }
+
+    fn give_up_of(&self, holder: WorkerBoot, silence: Duration) -> Option<GiveUp> {
+        let WorkerBoot { worker, boot } = holder;
+        // A worker registers only after the processes of its earlier boots have ended.
+        let record = self.state.nodes.get(&worker);
+        let silence_ms = if record.is_some_and(|record| record.boot > boot) {
+            u64::MAX
+        } else if silence >= self.config.timings.grace_ms {
+            silence.as_millis() as u64
+        } else {
+            return None;
+        };
+
+        let mut runs = self.state.held_by(holder);
+        let is_due = runs.any(|(_, _, run)| run.wait_ms <= silence_ms);
+        is_due.then_some(GiveUp {
+            worker,
+            boot,
+            silence_ms,
+        })
+    }
+
+    /// The answer to a `lease_request`. A majority must have confirmed this leader since the request
+    /// arrived.
+    pub(super) fn lease_reply(&self, request: u64, to: WorkerBoot) -> Result<Vec<u8>, ErrorReply> {
+        if self
+            .backlog
+            .contains(RequestKey::GiveUp { worker: to.worker })
+        {
+            let detail = "runs of this worker are being given up";
+            return Err(ErrorReply::new(ErrorCode::Busy, detail));
+        }
+
+        let mut items = Vec::new();
+        let mut wait_ms = None;
+        for (job, chunk, holder) in self.state.held_by(to) {
+            if job.settings.is_leased {
+                let range = ChunkRange::one(chunk);
+                items.push(ChunkItem::new(
+                    job.job,
+                    range,
+                    holder.attempt,
+                    holding::RUNNING,
+                ));
+                wait_ms = Some(holder.wait_ms.min(wait_ms.unwrap_or(u64::MAX)));
+            }
+        }
+
+        let reply = LeaseReply {
+            request,
+            boot: to.boot,
+            lease_ms: wait_ms.unwrap_or(0) / 5 * 4,
+            num_items: items.len() as u32,
+            ..LeaseReply::DEFAULT
+        };
+        Ok(reply.frame(self.config.node, records_bytes(&items)))
+    }
+}

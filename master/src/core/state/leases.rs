@@ -1,0 +1,239 @@
+//! Grants and releases the holders of chunks. See `doc/decisions/0030-leases.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wire::limit::{HELD_CHUNKS_MAX, LEASES_PER_REQUEST_MAX};
+use wire::record::holding;
+use wire::{BootNonce, ChunkSet, JobId, NodeId};
+
+use super::super::entry::{Cancel, GiveUp, LeaseList, ResultBatch};
+use super::job::Release;
+use super::{AcceptedJob, AppliedEntry, Holder, State};
+
+/// One run of a worker's process.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
+pub struct WorkerBoot {
+    #[bilrost(1)]
+    pub worker: NodeId,
+    #[bilrost(2)]
+    pub boot: BootNonce,
+}
+
+impl LeaseList<'_> {
+    pub fn sender(&self) -> WorkerBoot {
+        WorkerBoot {
+            worker: self.worker,
+            boot: self.boot,
+        }
+    }
+}
+
+/// A chunk to lease.
+struct Grant {
+    job: JobId,
+    chunk: u32,
+    attempt: u32,
+}
+
+impl State {
+    /// The chunks that a boot holds.
+    pub fn held_by(&self, of: WorkerBoot) -> impl Iterator<Item = (&AcceptedJob, u32, &Holder)> {
+        self.held.get(&of).into_iter().flatten().map(|(id, chunk)| {
+            let job = &self.jobs[id];
+            (job, *chunk, &job.holders[chunk])
+        })
+    }
+
+    /// True if the request grants or releases a chunk, and so needs a log entry.
+    pub(crate) fn changes_leases(&self, list: &LeaseList<'_>) -> bool {
+        !self.grants(list).is_empty() || !self.omitted(list).is_empty()
+    }
+
+    /// Applies a `lease_request`. Returns the number of chunks that it has granted or released.
+    pub(super) fn lease(&mut self, list: &LeaseList<'_>, applied: &mut AppliedEntry<'_>) -> u64 {
+        let omitted = self.omitted(list);
+        self.release_all(&omitted, Release::Returned, applied);
+
+        let grants = self.grants(list);
+        for grant in &grants {
+            let job = &self.jobs[&grant.job];
+            let known = job.holders.get(&grant.chunk);
+            // A lease with the earlier wait may be in force.
+            let holder = Holder {
+                of: list.sender(),
+                attempt: grant.attempt,
+                wait_ms: known.map_or(list.wait_ms, |known| known.wait_ms),
+                request: known.map_or(0, |known| known.request).max(list.number),
+            };
+
+            if known.is_none() {
+                applied.events.push(job.leased_event(grant.chunk, &holder));
+            }
+            self.hold(grant.job, grant.chunk, holder);
+        }
+        (omitted.len() + grants.len()) as u64
+    }
+
+    /// The chunks that the request asks to start, and that its sender may start.
+    fn grants(&self, list: &LeaseList<'_>) -> Vec<Grant> {
+        let sender = list.sender();
+        let has_room = self.held.get(&sender).map_or(0, BTreeSet::len) < HELD_CHUNKS_MAX;
+        let record = self.nodes.get(&list.worker);
+        let record = record.filter(|record| record.boot == list.boot && has_room);
+
+        let asked = list
+            .items
+            .iter()
+            .filter(|item| item.state == holding::QUEUED && item.range().is_within(u32::MAX))
+            .flat_map(|item| {
+                item.range().chunks().map(|chunk| Grant {
+                    job: item.job(),
+                    chunk,
+                    attempt: item.attempt,
+                })
+            });
+
+        let mut grants = Vec::new();
+        for grant in asked.take(LEASES_PER_REQUEST_MAX) {
+            let Some(job) = self.jobs.get(&grant.job) else {
+                continue;
+            };
+
+            // The reply lists whatever the sender holds, and it then starts the chunk. So the log
+            // must record this request even if the chunk has ended, or an earlier one could
+            // release it.
+            let holder = job.holders.get(&grant.chunk);
+            let is_own = holder.is_some_and(|it| it.of == sender && it.attempt == grant.attempt);
+            let is_served = record.is_some_and(|record| job.is_served_by(record));
+            if is_own || is_served && job.may_lease(grant.chunk, grant.attempt) {
+                grants.push(grant);
+            }
+        }
+        grants
+    }
+
+    /// The chunks that the sender of the request holds, but no longer lists or may not keep.
+    fn omitted(&self, list: &LeaseList<'_>) -> Vec<(JobId, u32)> {
+        let mut listed = BTreeMap::<JobId, ChunkSet>::new();
+        for item in list.items {
+            if item.range().is_within(u32::MAX) {
+                listed.entry(item.job()).or_default().insert(item.range());
+            }
+        }
+
+        let record = self.nodes.get(&list.worker);
+        let mut omitted = Vec::new();
+        for (job, chunk, holder) in self.held_by(list.sender()) {
+            let is_listed = listed.get(&job.job).is_some_and(|set| set.contains(chunk));
+            // A seller could otherwise keep a job from ever ending. It has none of the buyer's paths.
+            let may_keep = record.is_none_or(|record| {
+                record.serves(job.owner) || job.is_served_by(record) && job.open.contains(chunk)
+            });
+            if !may_keep || !is_listed && holder.request < list.number {
+                omitted.push((job.job, chunk));
+            }
+        }
+        omitted
+    }
+
+    /// Gives up the runs whose wait has passed. Returns their number.
+    pub(super) fn give_up(&mut self, give_up: GiveUp, applied: &mut AppliedEntry<'_>) -> u64 {
+        let of = WorkerBoot {
+            worker: give_up.worker,
+            boot: give_up.boot,
+        };
+        let due: Vec<(JobId, u32)> = self
+            .held_by(of)
+            .filter(|(_, _, holder)| holder.wait_ms <= give_up.silence_ms)
+            .map(|(job, chunk, _)| (job.job, chunk))
+            .collect();
+
+        self.release_all(&due, Release::GivenUp, applied);
+        due.len() as u64
+    }
+
+    /// The chunks whose holders have ended with these results.
+    pub(crate) fn reported(&self, results: &ResultBatch) -> Vec<(JobId, u32)> {
+        let Some(job) = self.jobs.get(&results.job).filter(|_| results.has_ended()) else {
+            return Vec::new();
+        };
+
+        let sender = WorkerBoot {
+            worker: results.worker,
+            boot: results.boot,
+        };
+        let mut reported = BTreeSet::new();
+        for run in &results.runs {
+            for (chunk, holder) in job.holders_in(run.range()) {
+                // An open chunk must leave this attempt. Otherwise the result could release the
+                // next holder, if it arrived twice.
+                let is_decided = results.changes_chunks() || !job.open.contains(chunk);
+                if holder.of == sender && holder.attempt == results.attempt && is_decided {
+                    reported.insert((job.job, chunk));
+                }
+            }
+        }
+        reported.into_iter().collect()
+    }
+
+    /// Makes the runs that a cancel ends the holders of their chunks. Call it before the cancel is
+    /// applied.
+    pub(super) fn hold_canceled(&mut self, cancel: &Cancel) {
+        for run in &cancel.running {
+            let job = self.jobs.get(&cancel.job);
+            let record = self.nodes.get(&run.worker);
+            let (Some(job), Some(record), Some(wait_ms)) = (job, record, run.wait_ms) else {
+                continue;
+            };
+
+            // The masters end copies and reserved containers themselves, and delete them at once.
+            let is_plain = job.settings.copy.is_none() && job.settings.port.is_none();
+            let chunk = run.range.first;
+            let is_canceled = cancel.range.contains(chunk)
+                && job.open.contains(chunk)
+                && job.tries.of(chunk).counts(run.worker, run.attempt);
+            let is_held = job.holders.contains_key(&chunk);
+            if is_plain && is_canceled && !is_held && record.serves(job.owner) {
+                let holder = Holder {
+                    of: WorkerBoot {
+                        worker: run.worker,
+                        boot: record.boot,
+                    },
+                    attempt: run.attempt,
+                    wait_ms,
+                    request: 0,
+                };
+                self.hold(cancel.job, chunk, holder);
+            }
+        }
+    }
+
+    fn hold(&mut self, id: JobId, chunk: u32, holder: Holder) {
+        let job = self.jobs.get_mut(&id).expect("the caller has found it");
+        job.holders.insert(chunk, holder);
+        self.held.entry(holder.of).or_default().insert((id, chunk));
+    }
+
+    /// Removes the holders of these chunks, and applies the consequences.
+    pub(super) fn release_all(
+        &mut self,
+        chunks: &[(JobId, u32)],
+        why: Release,
+        applied: &mut AppliedEntry<'_>,
+    ) {
+        let stamp = self.stamp;
+        for &(id, chunk) in chunks {
+            let of = self.jobs[&id].holders[&chunk].of;
+            let held = self.held.get_mut(&of).expect("every holder is listed");
+            held.remove(&(id, chunk));
+            if held.is_empty() {
+                self.held.remove(&of);
+            }
+
+            let changes = self
+                .change(id, |job| job.release(chunk, why, stamp))
+                .expect("a job with a holder is live");
+            self.finish_changes(id, changes, applied);
+        }
+    }
+}

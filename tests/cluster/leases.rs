@@ -1,0 +1,266 @@
+//! A program never runs twice in one directory. The judge is a file that all its copies append to.
+
+use std::fs;
+use std::path::PathBuf;
+use std::thread::sleep;
+use std::time::Duration;
+
+use crate::support::{Dev, Mark, signal, try_signal};
+
+/// Appends lines of its attempt and a count to `lines`, until it has seen the file `go`.
+const WRITER: &str = r#"i=0
+until [ -e go ]; do i=$((i + 1)); echo "$ZG_ATTEMPT $i" >> lines; sleep 0.05; done"#;
+
+/// Two workers, whose leased runs are frozen after 5.6 s of silence and given up after 7 s.
+fn a_cluster() -> Dev {
+    let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
+    dev.configure(&["master1"], |settings| {
+        format!("{settings}[timings]\ngive_up_ms = 7000\n")
+    });
+    dev
+}
+
+/// A job that runs `WRITER` in a directory of the machine.
+struct Writer {
+    job: String,
+    directory: PathBuf,
+    /// The name and the process of its first worker.
+    worker: String,
+    pid: libc::pid_t,
+}
+
+impl Writer {
+    fn start(dev: &Dev, options: &[&str], script: &str) -> Self {
+        let directory = dev.folder().join("shared");
+        fs::create_dir(&directory).expect("made");
+        let cwd = directory.to_str().expect("it is text");
+        let job = dev.submit(&[options, &["--cwd", cwd, "--", "sh", "-c", script]].concat());
+
+        dev.wait_until("it writes", || {
+            directory.join("lines").exists() && dev.chunks(&job)[0]["state"] == "running"
+        });
+        let worker = dev.name_of("id", dev.chunks(&job)[0]["node"].clone());
+        Self {
+            job,
+            directory,
+            pid: dev.pid(&worker),
+            worker,
+        }
+    }
+
+    fn text(&self) -> String {
+        fs::read_to_string(self.directory.join("lines")).expect("it was written")
+    }
+
+    /// The attempts that have written, in the order of the file. One appears twice if it has
+    /// written after another one had begun.
+    fn attempts(&self) -> Vec<u32> {
+        let text = self.text();
+        let mut attempts: Vec<u32> = text
+            .lines()
+            .map(|line| line.split(' ').next().unwrap().parse().unwrap())
+            .collect();
+        attempts.dedup();
+        attempts
+    }
+
+    fn is_frozen(&self) -> bool {
+        let before = self.text();
+        sleep(Duration::from_millis(500));
+        self.text() == before
+    }
+
+    fn finish(&self, dev: &Dev) {
+        fs::write(self.directory.join("go"), "").expect("written");
+        dev.expect_finished(&self.job);
+    }
+}
+
+#[test]
+fn a_run_is_frozen_before_it_starts_elsewhere_even_if_its_worker_hangs() {
+    let dev = a_cluster();
+    let writer = Writer::start(&dev, &[], WRITER);
+
+    signal(writer.pid, libc::SIGSTOP);
+    dev.restart(&["loadbalancer1"]);
+    dev.wait_until("it runs again", || writer.attempts().contains(&2));
+
+    signal(writer.pid, libc::SIGCONT);
+    dev.wait_until("the first run is gone", || {
+        let node = dev.node(&writer.worker);
+        node["state"] == "up" && node["chunks_running"] == 0
+    });
+    sleep(Duration::from_secs(2));
+
+    writer.finish(&dev);
+    assert_eq!(writer.attempts(), [1, 2]);
+}
+
+#[test]
+fn a_worker_that_hangs_for_less_than_the_wait_restarts_nothing_even_if_it_is_forgotten() {
+    let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
+    let writer = Writer::start(&dev, &[], WRITER);
+
+    signal(writer.pid, libc::SIGSTOP);
+    dev.wait_until("the worker is lost", || {
+        dev.node(&writer.worker)["state"] == "lost"
+    });
+    sleep(Duration::from_secs(2));
+    assert_eq!(dev.job(&writer.job)["state"], "running");
+
+    dev.zg(&["node", "forget", &writer.worker]).expect_success();
+    sleep(Duration::from_secs(3));
+    assert_eq!(dev.job(&writer.job)["state"], "running");
+    assert_eq!(writer.attempts(), [1]);
+    assert!(!writer.is_frozen());
+    signal(writer.pid, libc::SIGCONT);
+}
+
+#[test]
+fn a_master_that_hangs_pauses_the_run_and_its_time_limit() {
+    let dev = a_cluster();
+    let writer = Writer::start(&dev, &["--time-limit", "12s"], WRITER);
+
+    let master = dev.pid("master1");
+    signal(master, libc::SIGSTOP);
+    dev.wait_until("it is frozen", || writer.is_frozen());
+    sleep(Duration::from_secs(7));
+
+    signal(master, libc::SIGCONT);
+    dev.wait_until("it is thawed", || !writer.is_frozen());
+    writer.finish(&dev);
+    assert_eq!(writer.attempts(), [1]);
+}
+
+#[test]
+fn a_stopped_worker_returns_its_run_only_when_that_has_ended() {
+    let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
+    let script = format!("trap '' TERM; {WRITER}");
+    let writer = Writer::start(&dev, &["--grace", "3s"], &script);
+
+    signal(writer.pid, libc::SIGTERM);
+    dev.wait_until("it runs again", || writer.attempts().len() > 1);
+    sleep(Duration::from_secs(1));
+
+    writer.finish(&dev);
+    assert_eq!(writer.attempts(), [1, 2]);
+}
+
+#[test]
+fn a_killed_worker_frees_its_run_when_it_is_back() {
+    let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
+    let writer = Writer::start(&dev, &[], WRITER);
+
+    dev.restart(&[&writer.worker]);
+    dev.wait_until("it runs again", || writer.attempts().len() > 1);
+
+    writer.finish(&dev);
+    assert_eq!(writer.attempts(), [1, 2]);
+}
+
+#[test]
+fn dependent_jobs_see_what_a_canceled_run_writes_while_it_stops() {
+    let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
+    let script = format!("trap 'sleep 2; echo saved > checkpoint; exit' TERM; {WRITER}");
+    let writer = Writer::start(&dev, &["--name", "train"], &script);
+
+    dev.zg(&["job", "cancel", &writer.job]).expect_success();
+    assert_eq!(dev.job(&writer.job)["state"], "stopping");
+    assert_eq!(dev.chunks(&writer.job)[0]["state"], "stopping");
+
+    let cwd = writer.directory.to_str().expect("it is text");
+    let any = format!("any:{}", writer.job);
+    let dependents = [any.as_str(), "singleton"].map(|after| {
+        let options = ["--name", "train", "--after", after, "--cwd", cwd];
+        dev.submit(&[&options[..], &["--", "cat", "checkpoint"]].concat())
+    });
+    for job in dependents {
+        dev.expect_finished(&job);
+    }
+    assert_eq!(dev.job(&writer.job)["state"], "canceled");
+}
+
+#[test]
+fn a_canceled_run_without_a_lease_is_stopping_too() {
+    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
+    let script = "trap '' TERM; echo ready; sleep 100";
+    let job = dev.submit(&["--grace", "2s", "--", "sh", "-c", script]);
+    dev.wait_until("it ignores SIGTERM", || {
+        dev.zg(&["job", "logs", &job]).text().contains("ready")
+    });
+
+    dev.zg(&["job", "cancel", &job]).expect_success();
+
+    assert_eq!(dev.job(&job)["chunks"]["stopping"], 1);
+    assert_eq!(dev.wait(&job)["state"], "canceled");
+}
+
+#[test]
+fn copies_that_would_share_a_directory_are_refused() {
+    let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
+
+    let output = dev.zg(&["submit", "--redundancy", "2", "--cwd", "/tmp", "--", "true"]);
+
+    assert_ne!(output.code, Some(0));
+    assert!(output.stderr.contains("same paths"), "{}", output.stderr);
+}
+
+#[test]
+fn a_frozen_run_does_not_notice_it_and_no_signal_wakes_it() {
+    let dev = a_cluster();
+    // `script` stops itself when its child is stopped.
+    let script = r#"script -qec 'sh -c "$INNER"' /dev/null"#;
+    let inner = format!("INNER=trap 'echo 9 9 >> lines' CONT; {WRITER}");
+    let mark = Mark::new();
+    let writer = Writer::start(&dev, &["--env", &inner, "--env", mark.variable()], script);
+
+    let master = dev.pid("master1");
+    signal(master, libc::SIGSTOP);
+    dev.wait_until("it is frozen", || writer.is_frozen());
+    signal(master, libc::SIGCONT);
+    dev.wait_until("it is thawed", || !writer.is_frozen());
+    assert_eq!(writer.attempts(), [1], "it has received SIGCONT");
+
+    signal(master, libc::SIGSTOP);
+    dev.wait_until("it is frozen", || writer.is_frozen());
+    for process in mark.processes() {
+        try_signal(process, libc::SIGCONT);
+    }
+    assert!(writer.is_frozen());
+
+    signal(master, libc::SIGCONT);
+    writer.finish(&dev);
+}
+
+#[test]
+fn a_run_that_may_not_be_repeated_fails_when_its_worker_stops() {
+    let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
+    let writer = Writer::start(&dev, &["--crash-limit", "0"], WRITER);
+
+    signal(writer.pid, libc::SIGTERM);
+
+    assert_eq!(dev.wait(&writer.job)["state"], "failed");
+    assert_eq!(writer.attempts(), [1]);
+}
+
+#[test]
+fn neither_a_resubmission_nor_the_next_chunk_starts_beside_a_stopping_run() {
+    let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
+    let script = format!(
+        "mkdir lock || exit 1; trap 'sleep 2; rmdir lock; exit' TERM; {WRITER}; rmdir lock"
+    );
+    let writer = Writer::start(&dev, &["--array", "1-2%1"], &script);
+
+    let first = format!("{}.1", writer.job);
+    dev.zg(&["job", "cancel", &first]).expect_success();
+    dev.wait_until("the next chunk has started", || {
+        dev.chunks(&writer.job)[1]["state"] != "waiting"
+    });
+    sleep(Duration::from_millis(500));
+    assert_eq!(dev.chunks(&writer.job)[1]["state"], "running");
+
+    dev.zg(&["job", "cancel", &writer.job]).expect_success();
+    let again = dev.json(&["job", "resubmit", &writer.job])["job"]["number"].to_string();
+    fs::write(writer.directory.join("go"), "").expect("written");
+    dev.expect_finished(&again);
+}

@@ -1,0 +1,365 @@
+//! Asks the leader for the right to run leased chunks, and keeps it.
+//!
+//! A leased chunk stays queued until the log names this worker as its holder. Its run may then go on
+//! until the lease ends, which the leader's replies put off. The slot freezes the run at that time,
+//! even if this process hangs. See `doc/decisions/0030-leases.md`.
+
+use std::collections::BTreeMap;
+
+use wire::limit::LEASES_PER_REQUEST_MAX;
+use wire::record::{ChunkItem, holding, records_bytes, records_of};
+use wire::{
+    Cause, ChunkRange, Duration, FixedPart, Instant, JobId, LeaseReply, LeaseRequest, PeerId,
+};
+
+use super::Worker;
+use super::assignment::{merged, running_item};
+use super::event::{Action, SlotIndex};
+use super::life::is_ready;
+use super::queue::Queued;
+use super::slots::{SlotRun, StopReason};
+
+/// How long a leased chunk waits on a worker that has no leader. An election takes less.
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// The wish to start a queued chunk.
+#[derive(Clone, Copy, Debug)]
+struct Claim {
+    attempt: u32,
+    state: ClaimState,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ClaimState {
+    Unsent,
+    /// `since` is the number of the first request that has asked for it.
+    Asked {
+        since: u64,
+    },
+    Granted,
+    /// The chunk is returned at the next heartbeat. The delay prevents a busy loop with a load
+    /// balancer that assigns it again.
+    Refused,
+}
+
+/// The lease of a worker, which covers all its leased runs. Its times are microseconds of
+/// `CLOCK_BOOTTIME`, which also counts while the machine is suspended.
+#[derive(Debug, Default)]
+pub(super) struct Lease {
+    /// By job and chunk.
+    claims: BTreeMap<(JobId, u32), Claim>,
+    /// `CLOCK_BOOTTIME` minus the core's clock.
+    pub(super) clock_offset_us: i64,
+    /// Numbers of the last request, and of the last one that was answered.
+    sent: u64,
+    answered: u64,
+    pub(super) ends_at: u64,
+    /// True from the end of the lease until its renewal.
+    pub(super) is_over: bool,
+    /// True if the leader's last heartbeat has asked for a request.
+    pub(super) is_holder: bool,
+    /// True from when a leased chunk has waited too long for a leader until there is one. Other
+    /// workers may reach it, so this one gives its leased chunks back and takes no new ones.
+    pub(super) is_cut_off: bool,
+    /// False without masters, and with those of 0.1.0.
+    pub(super) is_offered: bool,
+}
+
+impl Lease {
+    fn clock(&self, now: Instant) -> u64 {
+        now.0.saturating_add_signed(self.clock_offset_us)
+    }
+
+    /// True if the first chunk of this entry may start.
+    pub(super) fn allows(&self, queued: &Queued) -> bool {
+        let claim = self.claims.get(&(queued.job, queued.range.first));
+        !self.is_over
+            && claim.is_some_and(|claim| {
+                claim.attempt == queued.attempt && claim.state == ClaimState::Granted
+            })
+    }
+
+    pub(super) fn on_started(&mut self, job: JobId, chunk: u32) {
+        self.claims.remove(&(job, chunk));
+    }
+
+    /// Updates the claims from the reply to the request `number`.
+    fn settle_claims(&mut self, number: u64, held: &HeldAttempts) {
+        for (place, claim) in &mut self.claims {
+            let is_answered = match claim.state {
+                ClaimState::Asked { since } => since <= number,
+                ClaimState::Granted => true,
+                ClaimState::Unsent | ClaimState::Refused => false,
+            };
+            if is_answered && held.get(place) == Some(&claim.attempt) {
+                claim.state = ClaimState::Granted;
+            } else if is_answered {
+                claim.state = ClaimState::Refused;
+            }
+        }
+    }
+}
+
+/// The attempts that the log lets this worker run, by job and chunk.
+type HeldAttempts = BTreeMap<(JobId, u32), u32>;
+
+impl Worker {
+    /// Stops the time limits of frozen runs if the lease has ended. Call it before every event.
+    pub(super) fn check_lease(&mut self, now: Instant) {
+        if self.lease.is_over || self.lease.clock(now) < self.lease.ends_at {
+            return;
+        }
+
+        self.lease.is_over = true;
+        for slot in self.freezable_slots() {
+            self.stop_time_limit(slot);
+        }
+    }
+
+    /// The slots whose programs are frozen while the lease is over.
+    fn freezable_slots(&self) -> Vec<SlotIndex> {
+        let runs = self.slots.runs();
+        runs.filter(|(_, run)| self.is_freezable(run))
+            .map(|(slot, _)| slot)
+            .collect()
+    }
+
+    pub(super) fn is_freezable(&self, run: &SlotRun) -> bool {
+        run.result.is_none() && self.jobs.at(run.job).is_some_and(|job| job.freezes)
+    }
+
+    /// Asks for the chunks that have become ready to start. While a request is on its way, they
+    /// wait for its reply or for the next heartbeat.
+    pub(super) fn request_lease_if_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let has_leader = self.masters.leader().is_some();
+        self.lease.is_cut_off &= !has_leader;
+        if !self.jobs.has_leased() && self.lease.claims.is_empty() {
+            return;
+        }
+
+        if !has_leader {
+            let is_overdue = |queued: &Queued| {
+                let is_leased = self.jobs.at(queued.job).is_some_and(|job| job.is_leased);
+                is_leased && now.since(queued.since) >= LEADER_WAIT_MAX
+            };
+            self.lease.is_cut_off |= self.queue.entries().any(is_overdue);
+        }
+
+        self.update_claims();
+        let mut claims = self.lease.claims.values();
+        if self.lease.answered == self.lease.sent
+            && claims.any(|claim| claim.state == ClaimState::Unsent)
+        {
+            self.request_lease(now, actions);
+        }
+    }
+
+    /// Drops the claims of chunks that have left the queue, and claims those that hold resources.
+    fn update_claims(&mut self) {
+        let queue = &self.queue;
+        self.lease.claims.retain(|(job, chunk), claim| {
+            let mut queued = queue.within(*job, ChunkRange::one(*chunk));
+            queued.any(|queued| queued.attempt == claim.attempt)
+        });
+        if !self.starts_chunks() {
+            return;
+        }
+
+        let mut waiting = BTreeMap::<JobId, u32>::new();
+        for queued in self.queue.entries() {
+            let job = self.jobs.at(queued.job).expect("it has chunks");
+            if !job.is_leased || !is_ready(job) {
+                continue;
+            }
+
+            let left = waiting
+                .entry(queued.job)
+                .or_insert(job.holding - job.running);
+            let room = LEASES_PER_REQUEST_MAX.saturating_sub(self.lease.claims.len());
+            let count = queued.range.count.min(*left);
+            *left -= count;
+
+            let claim = Claim {
+                attempt: queued.attempt,
+                state: ClaimState::Unsent,
+            };
+            for chunk in queued.range.chunks().take(room.min(count as usize)) {
+                self.lease
+                    .claims
+                    .entry((queued.job, chunk))
+                    .or_insert(claim);
+            }
+        }
+    }
+
+    /// Returns the refused chunks, and renews the lease. Call it at each heartbeat.
+    pub(super) fn renew_lease(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        self.update_claims();
+        let claims = &mut self.lease.claims;
+        let refused: Vec<_> = claims
+            .extract_if(.., |_, claim| claim.state == ClaimState::Refused)
+            .collect();
+        for ((job, chunk), _) in refused {
+            self.fail_range(job, ChunkRange::one(chunk), Cause::Requeued, now, actions);
+        }
+
+        self.request_lease(now, actions);
+    }
+
+    /// Sends a request if the worker has leased chunks, or the log says that it holds some.
+    pub(super) fn request_lease(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let is_needed = self.lease.is_holder || self.jobs.has_leased();
+        let Some(leader) = self.masters.leader().filter(|_| is_needed) else {
+            return;
+        };
+
+        let number = self.lease.clock(now).max(self.lease.sent + 1);
+        self.lease.sent = number;
+
+        let mut items = Vec::new();
+        for (&(job, chunk), claim) in &mut self.lease.claims {
+            if claim.state == ClaimState::Unsent {
+                claim.state = ClaimState::Asked { since: number };
+            }
+            let state = match claim.state {
+                ClaimState::Unsent | ClaimState::Asked { .. } => holding::QUEUED,
+                ClaimState::Granted => holding::RUNNING,
+                ClaimState::Refused => continue,
+            };
+            let range = ChunkRange::one(chunk);
+            items.push(ChunkItem::new(job, range, claim.attempt, state));
+        }
+        items.extend(self.slots.runs().map(|(_, run)| running_item(run)));
+        items.extend(self.leased_results());
+
+        let frame = self.lease_request(number, &merged(items.into_iter()));
+        actions.push(Action::Send { to: leader, frame });
+    }
+
+    /// The unconfirmed results that keep their chunks, so that no other worker runs them again.
+    fn leased_results(&self) -> impl Iterator<Item = ChunkItem> {
+        let results = self.results.ended.iter();
+        results
+            .filter(|((job, _), _)| self.jobs.at(*job).is_some_and(|job| job.is_leased))
+            .filter(|(_, ended)| ended.result.cause != Cause::Canceled)
+            .map(|((job, chunk), ended)| {
+                let range = ChunkRange::one(*chunk);
+                ChunkItem::new(*job, range, ended.attempt, holding::RUNNING)
+            })
+    }
+
+    fn lease_request(&self, number: u64, items: &[ChunkItem]) -> Vec<u8> {
+        let request = LeaseRequest {
+            request: number,
+            boot: self.settings.boot,
+            num_items: items.len() as u32,
+            ..LeaseRequest::DEFAULT
+        };
+        request.frame(self.settings.node, records_bytes(items))
+    }
+
+    /// The messages that release the chunks of this boot. No program may be left. Chunks that have
+    /// run and may not be repeated stay held, and fail when they are given up.
+    pub(super) fn lease_returns(&self) -> Vec<(PeerId, Vec<u8>)> {
+        if !self.lease.is_holder && !self.jobs.has_leased() {
+            return Vec::new();
+        }
+
+        let runs_once =
+            |item: &ChunkItem| self.jobs.at(item.job()).is_some_and(|job| job.runs_once);
+        let runs = self.slots.runs().map(|(_, run)| running_item(run));
+        let kept = merged(runs.chain(self.leased_results()).filter(runs_once));
+
+        let frame = self.lease_request(self.lease.sent + 1, &kept);
+        let masters = self.masters.recipients().into_iter();
+        masters.map(|to| (to, frame.clone())).collect()
+    }
+
+    pub(super) fn on_lease_reply(
+        &mut self,
+        reply: &LeaseReply,
+        body: &[u8],
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        let number = reply.request;
+        let is_new = self.lease.answered < number && number <= self.lease.sent;
+        let Ok(items) = records_of::<ChunkItem>(body, reply.num_items) else {
+            return;
+        };
+        if !is_new || reply.boot != self.settings.boot {
+            return;
+        }
+        self.lease.answered = number;
+
+        let held: HeldAttempts = items
+            .iter()
+            .map(|item| ((item.job(), item.range().first), item.attempt))
+            .collect();
+        self.lease.settle_claims(number, &held);
+
+        // The runs that were given up must be dead before the others are thawed.
+        let given_up: Vec<SlotIndex> = self
+            .slots
+            .runs()
+            .filter(|(_, run)| self.jobs.at(run.job).is_some_and(|job| job.is_leased))
+            .filter(|(_, run)| held.get(&(run.job, run.chunk)) != Some(&run.attempt))
+            .map(|(slot, _)| slot)
+            .collect();
+        for slot in given_up {
+            self.abandon_run(slot, now, actions);
+        }
+
+        let ends_at = number.saturating_add(reply.lease_ms.saturating_mul(1_000));
+        if self.lease.clock(now) < ends_at {
+            self.extend_lease(ends_at, now, actions);
+        }
+    }
+
+    fn extend_lease(&mut self, ends_at: u64, now: Instant, actions: &mut Vec<Action>) {
+        let frozen_us = self.lease.clock(now).saturating_sub(self.lease.ends_at);
+        let was_over = std::mem::take(&mut self.lease.is_over);
+        self.lease.ends_at = ends_at;
+
+        for slot in self.freezable_slots() {
+            let run = self.slots.at(slot).expect("the slot has a run");
+            if run.is_abandoned {
+                continue;
+            }
+            actions.push(Action::Renew {
+                slot,
+                run: run.run,
+                lease_end: ends_at,
+            });
+
+            if was_over && run.stop == StopReason::No {
+                run.frozen += Duration::from_micros(frozen_us);
+                self.set_time_limit(slot, now);
+            }
+        }
+    }
+
+    /// Kills a leased run that the log has given up. It gets no time to save its state, because the
+    /// next attempt may be using its files.
+    pub(super) fn abandon_run(&mut self, slot: SlotIndex, now: Instant, actions: &mut Vec<Action>) {
+        let run = self.slots.at(slot).expect("the slot has a run");
+        if std::mem::replace(&mut run.is_abandoned, true) {
+            return;
+        }
+
+        if run.stop != StopReason::Canceled {
+            run.stop = StopReason::Requeued;
+            if let Some(result) = &mut run.result {
+                result.cause = Cause::Requeued;
+            }
+        }
+
+        let number = run.run;
+        if run.result.is_none() {
+            self.stop_time_limit(slot);
+            if !self.end_pause(slot, now) {
+                actions.push(Action::Kill { slot, run: number });
+            }
+        }
+    }
+}
