@@ -1,7 +1,7 @@
 //! What `--from` adds: switches between an earlier build and this one, and a restore at the end.
 
 use super::machines::{self, LOAD_BALANCERS, MASTERS, Machines, STORAGES, WORKERS};
-use crate::{Result, cargo, execute, output_of, shell, target};
+use crate::{Result, cargo, execute, output_of, read, shell, target, write};
 use fastrand::Rng;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -61,12 +61,27 @@ impl Builds {
         [LOAD_BALANCERS[1], STORAGES[1]]
             .into_iter()
             .try_for_each(|name| restart(machines, name))?;
-        WORKERS
-            .into_iter()
-            .try_for_each(|name| machines::install(name, program))?;
+        for name in WORKERS {
+            machines::install(name, program)?;
+            switch_settings(name)?;
+        }
         machines
             .json(&["node", "restart", "--all", "--wait"])
             .map(drop)
+    }
+}
+
+/// Adds the setting that the root jobs of 0.1.0 need after an upgrade, or removes it again for a
+/// downgrade, because 0.1.0 does not know it.
+fn switch_settings(worker: &str) -> Result {
+    const ADDED: &str = "allow_root = true # added at the upgrade\n";
+
+    let path = machines::dir().join(worker).join("settings.toml");
+    let settings = read(&path)?;
+    match settings.strip_prefix(ADDED) {
+        Some(earlier) => write(&path, earlier),
+        None if settings.contains("allow_root") => Ok(()),
+        None => write(&path, format!("{ADDED}{settings}")),
     }
 }
 
