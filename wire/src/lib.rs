@@ -10,6 +10,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod abilities;
 mod account;
 pub mod allocator;
 mod array;

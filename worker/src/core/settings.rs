@@ -2,6 +2,7 @@
 
 pub use sandbox::outcome::RESULT_HOLD;
 use wire::Instant;
+use wire::abilities::Abilities;
 use wire::record::WorkerOffer;
 use wire::{
     BootNonce, ClientKey, Duration, Executor, JobId, MasterAddress, NodeId, PeerId, SandboxLevel,
@@ -85,6 +86,8 @@ pub struct CoreConfig {
     pub containers: Option<Executor>,
     /// The sandbox level of programs that run without a container.
     pub sandbox: SandboxLevel,
+    /// What the trials at its start have found.
+    pub abilities: Abilities,
     /// True if it runs only the jobs of the account that invited it, even with an invitation for
     /// all accounts.
     pub serves_one_account: bool,
@@ -141,6 +144,7 @@ impl CoreConfig {
             leaderless_max: None,
             containers: Some(Executor::Crun),
             sandbox: SandboxLevel::None,
+            abilities: Abilities::default(),
             serves_one_account: false,
             checks_users: false,
             masters: Vec::new(),
