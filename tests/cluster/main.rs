@@ -29,6 +29,7 @@ mod market;
 mod members;
 mod monitoring;
 mod names;
+mod nfs;
 mod placement;
 mod projects;
 mod recovery;

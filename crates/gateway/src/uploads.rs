@@ -488,16 +488,22 @@ fn list(dir: &Path, are_stored: bool) -> Vec<(Duration, PathBuf)> {
     found
 }
 
+/// Opens and locks a file; `None` if a request writes to it.
+fn lock_idle(path: &Path) -> Option<File> {
+    // NFS grants an exclusive lock only on a file that is open for writing.
+    let file = File::options().write(true).open(path).ok()?;
+    file.try_lock().ok()?;
+    Some(file)
+}
+
 /// The length of a file; `None` if a request writes to it.
 fn idle_length(path: &Path) -> Option<u64> {
-    let file = File::open(path).ok()?;
-    file.try_lock().ok()?;
-    Some(file.metadata().ok()?.len())
+    Some(lock_idle(path)?.metadata().ok()?.len())
 }
 
 /// Removes a file, unless a request writes to it.
 fn remove_idle(path: &Path) {
-    if File::open(path).is_ok_and(|file| file.try_lock().is_ok() && fs::remove_file(path).is_ok()) {
+    if lock_idle(path).is_some_and(|_lock| fs::remove_file(path).is_ok()) {
         tracing::info!(path = %path.display(), "removed an unfinished upload");
     }
 }

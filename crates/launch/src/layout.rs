@@ -371,6 +371,8 @@ impl Layout {
     }
 
     pub fn remove_if_temporary(self) -> io::Result<()> {
+        // NFS cannot delete a directory in which a file is open.
+        drop(self._lock);
         if self.is_temporary {
             node::remove::remove_tree(&self.dir)
         } else {

@@ -1,7 +1,7 @@
 //! The paths in a store's directory, and their checks and cleanup when the store is opened.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -94,10 +94,19 @@ impl StoreLayout {
     fn lock(&self) -> io::Result<File> {
         // Lock VERSION and not LOCK: the node's identity uses LOCK, and may be in the same
         // directory.
-        let lock = File::open(self.dir.join("VERSION"))?;
-        lock.try_lock()
-            .map_err(|_| io::Error::other("another process has this store open"))?;
-        Ok(lock)
+        let path = self.dir.join("VERSION");
+        // NFS grants an exclusive lock only on a file that is open for writing.
+        let lock = File::options().write(true).open(path)?;
+        match lock.try_lock() {
+            Ok(()) => Ok(lock),
+            Err(TryLockError::WouldBlock) => {
+                Err(io::Error::other("another process has this store open"))
+            }
+            Err(TryLockError::Error(error)) => Err(io::Error::new(
+                error.kind(),
+                format!("cannot lock VERSION: {error}"),
+            )),
+        }
     }
 
     /// Checks that the file `name` has the content `expected`, or creates it if it is missing.

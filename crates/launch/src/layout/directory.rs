@@ -1,6 +1,6 @@
 //! Creating, checking and locking a cluster directory.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -106,12 +106,19 @@ pub fn lock(dir: &Path) -> Result<File, Failure> {
         .mode(0o600)
         .open(&path);
     let file = file.map_err(|error| Failure::io(&path, &error))?;
-    if file.try_lock().is_err() {
-        let message = format!("another zg dev or server is running in {}", dir.display());
-        return Err(Failure::new(ErrorCode::InUse, message)
-            .hint(format!("To use it, set ZG_CLUSTER={}", dir.display())));
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => {
+            let message = format!("another zg dev or server is running in {}", dir.display());
+            Err(Failure::new(ErrorCode::InUse, message)
+                .hint(format!("To use it, set ZG_CLUSTER={}", dir.display())))
+        }
+        Err(TryLockError::Error(error)) => {
+            let message = format!("cannot lock {}: {error}", path.display());
+            Err(Failure::new(ErrorCode::LocalFile, message)
+                .hint("Choose a directory on a file system with locks, with --dir"))
+        }
     }
-    Ok(file)
 }
 
 /// Replaces a file atomically.
