@@ -1,6 +1,6 @@
 # An archive for `docker load` with a minimal Debian and the program. It needs neither Docker nor a registry.
 # crun starts the containers of jobs, and ca-certificates let a gateway trust the registries that it takes images from.
-mmdebstrap --quiet --variant=apt --include=ca-certificates,crun,fuse3 \
+mmdebstrap --quiet --variant=apt --include=ca-certificates,crun \
     --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/locale/*' bookworm "$work/root"
 rm -f "$work/root/etc/hostname" "$work/root/etc/resolv.conf"
 sh -eu crates/xtask/src/dist/prefix.sh "$work/root/usr/local"
