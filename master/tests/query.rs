@@ -5,10 +5,15 @@ use crate::scenario::*;
 use wire::job::{Input, JobInputs, JobSpec, RetryPolicy};
 use wire::query::{
     FindJob, GetFile, GetJob, GetOwnAccount, GetStatus, ListChunks, ListFiles, ListInputCounts,
-    ListJobInputs, ListJobs, ListNodes, ListQuestion, ListRunning, Paging, Question, StoredInput,
+    ListJobInputs, ListJobs, ListNodes, ListQuestion, ListRunning, ListSurveys, Paging, Question,
+    StoredInput,
 };
 use wire::record::{ChunkCounts, ChunkRecord, InputCounts, JobRecord, NodeInputs, StoredFile};
-use wire::{Cause, ChunkState, Duration, ErrorCode, JobId, JobState, NodeState, Role};
+use wire::survey::{Survey, Unreachable};
+use wire::{
+    Cause, ChunkState, Duration, ErrorCode, FixedPart, JobId, JobState, NodeState, Record, Role,
+    WorkerSurvey,
+};
 
 /// Returns the items of a page, and the key of the next one, or 0.
 fn ask<Q: ListQuestion>(master: &mut Scenario, question: Q) -> (Vec<Q::Item>, u64) {
@@ -158,6 +163,35 @@ fn a_stale_heartbeat_does_not_make_a_blocked_chunk_running() {
         ..ChunkCounts::default()
     };
     assert_eq!(job_by(&mut master, "2").unwrap().counts, expected);
+}
+
+#[test]
+fn a_survey_is_bounded_and_ends_with_its_boot() {
+    let mut master = a_master().build();
+    master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
+    let unreachable = Unreachable {
+        node: W1,
+        address: "é".repeat(2_000),
+        why: String::new(),
+    };
+    let survey = Survey {
+        unreachable: vec![unreachable; 100],
+        ..Survey::default()
+    };
+    let fixed = WorkerSurvey {
+        boot: boot(1),
+        ..WorkerSurvey::DEFAULT
+    };
+    let frame = fixed.frame(W1, &survey.to_record());
+
+    master.receives(W1_PEER, frame.clone());
+    let (surveys, _) = ask(&mut master, ListSurveys::default());
+    let kept = &surveys[0].survey.unreachable;
+    assert_eq!((kept.len(), kept[0].address.len()), (16, 1024));
+
+    master.registers(W1_PEER, &a_node(W1, Role::Worker, 2));
+    master.receives(W1_PEER, frame);
+    assert_eq!(ask(&mut master, ListSurveys::default()).0, []);
 }
 
 #[test]

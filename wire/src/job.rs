@@ -7,6 +7,7 @@
 
 mod addition;
 mod cache;
+mod checkup;
 mod fit;
 mod placeholder;
 mod project;
@@ -17,6 +18,7 @@ mod transfer;
 
 pub use addition::{JobAdditions, JobCopy, Service, Volume};
 pub use cache::{CacheMark, EARLIER_JOBS_MAX, JobCache};
+pub use checkup::{CHECKUP_CREATED, CHECKUP_INPUT, CHECKUP_INPUT_LENGTH};
 pub use fit::{JobDemand, JobShape, Misfit, WAIT_HINT, WorkerFacts, WorkerKind};
 pub use placeholder::{
     ChunkValues, PlaceholderError, PlaceholderValues, Substitute, Substitution, TemplateNames,

@@ -52,6 +52,7 @@ pub mod secret;
 pub mod segment;
 mod session;
 mod status;
+pub mod survey;
 pub mod suspicion;
 mod table;
 mod tagged;

@@ -729,6 +729,11 @@ messages! {
         lease_ms: u64;
         num_items: u32;
     } body "`num_items` chunk items."
+
+    /// Reports what a worker's machine lacks, and which addresses it cannot reach. It is sent to each new leader, after each change, and every 10 s. There is no answer.
+    70 WorkerSurvey "worker_survey" from [Worker] min 33 {
+        boot: BootNonce;
+    } body "The record `Survey`."
 }
 
 inbound! {
@@ -737,7 +742,7 @@ inbound! {
         WorkerStatus FileRequest Error NodeHello Lost LoadBalancerHeartbeat SubmitJob CancelJob RecordFile Query Watch
         ChangeMaster DropFiles PinFile ForgetJob ChangeNode LedgerCommand ReadOutput OutputRead ChangeAccess ShareJob
         ChangeJob SubmitGraph RequeueChunk ChunkRequeued SessionRequest SessionReply AdoptResults ExplainJob
-        JobExplained SignalChunk ChunkSignaled SwitchBuild LeaseRequest
+        JobExplained SignalChunk ChunkSignaled SwitchBuild LeaseRequest WorkerSurvey
     }
 }
 

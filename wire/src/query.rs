@@ -15,6 +15,7 @@ use crate::record::{
 };
 use crate::secret::{AssignmentProof, RegistryLogin, SecretRecord, SecretsAnswer};
 use crate::segment::SegmentRecord;
+use crate::survey::NodeSurvey;
 use crate::usage::{BudgetRecord, ProjectRecord, UsageGroup, UsageRecord};
 use crate::{
     AccountId, ClientKey, DecodeError, FileId, FixedPart, Hash, JobId, NodeId, Query, Record,
@@ -321,6 +322,16 @@ pub struct ListInputCounts {
     pub page: Paging,
 }
 
+/// Lists what workers have found out about their machines. A worker gets only its own survey.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct ListSurveys {
+    #[bilrost(1)]
+    pub page: Paging,
+    /// `None` = all workers.
+    #[bilrost(2)]
+    pub node: Option<NodeId>,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct GetStatus;
 
@@ -610,4 +621,5 @@ questions! {
     36 ListProjects "projects" -> [ProjectRecord];
     37 ReadBackup "backup" -> BackupPart;
     38 GetHealth "health" -> MasterHealth;
+    39 ListSurveys "surveys" -> [NodeSurvey];
 }

@@ -20,6 +20,7 @@ use wire::{
 use crate::config::Config;
 use crate::core::{Action, Event, JobDetails, Parcel, ServerAddress, Worker};
 
+mod dialer;
 mod directory;
 mod disk;
 mod inputs;
@@ -101,10 +102,14 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
 
     let mut membership = Ok(());
     let mut probe = node::disk::StallProbe::start(&config.dir).map_err(cannot_start_threads)?;
+    let mut dialer = dialer::Dialer::start().map_err(cannot_start_threads)?;
     while !stop.requested() && !shell.core.is_over() && membership.is_ok() {
         shell.turn()?;
         if let Some(is_stalled) = probe.change(shell.now) {
             shell.step(Event::DiskStalled { is_stalled })?;
+        }
+        if let Some(unreachable) = dialer.change(shell.core.needed_endpoints()) {
+            shell.step(Event::Dialed { unreachable })?;
         }
         membership = shell.endpoint.check_membership(shell.core.master_link());
         if membership.is_ok() && shell.core.may_restart() {

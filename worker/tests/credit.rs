@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use wire::job::Input;
+use wire::job::{Input, JobSpec};
 use wire::record::RunLoad;
-use wire::{Duration, FixedPart, Instant, NodeId, WallTime, WorkerRequest};
+use wire::{
+    Duration, FixedPart, Instant, Kind, NodeId, PeerId, SignalChunk, WallTime, WorkerRequest,
+};
 use worker::core::{Event, RunEnd};
 
-use crate::scenario::{LB1, MASTER, Scenario, a_worker, job};
+use crate::scenario::{LB1, MASTER, MASTER2, Scenario, a_worker, job};
 
 const MS: Duration = Duration::from_millis(1);
 const MIB: u64 = 1 << 20;
@@ -265,4 +267,76 @@ fn a_guest_leaves_when_it_is_idle_or_has_no_leader() {
     assert!(!busy.worker.is_over());
     busy.wait(13_000 * MS);
     assert_eq!(busy.worker.end_reason(), Some("no master answers"));
+}
+
+/// Assigns a checkup as job 2, with its input here.
+fn start_checkup(worker: &mut Scenario, sequence: u64) -> Vec<String> {
+    worker.spec = JobSpec::checkup("w1");
+    worker.chunk_count = 1;
+    worker.assign(sequence, job(2), 0, 1);
+    worker.step(Event::Staged { job: job(2) })
+}
+
+#[test]
+fn a_checkup_starts_on_a_full_worker_and_cannot_be_suspended() {
+    let mut worker = a_worker()
+        .with(|it| it.offer.default_memory = 2 << 30)
+        .build();
+    worker.assign(1, job(1), 0, 2);
+    let free = worker.credit().room.free;
+    assert_eq!((free.cpus_milli, free.memory), (0, 0));
+
+    start_checkup(&mut worker, 2);
+    assert_eq!(worker.worker.running_count(), 3);
+
+    let stop = SignalChunk {
+        request: 1,
+        job_uuid: job(2),
+        attempt: 1,
+        signal: 19,
+        ..SignalChunk::DEFAULT
+    };
+    let actions = worker.receives(MASTER, stop.frame(NodeId::NIL, b""));
+    assert!(
+        matches!(&actions[..], [only] if only.ends_with("signaled 1: false")),
+        "{actions:?}"
+    );
+}
+
+#[test]
+fn a_checkup_does_not_keep_a_guest_alive() {
+    let mut guest = a_worker().with(|it| it.idle_max = Some(3_000 * MS)).build();
+    guest.wait(2_000 * MS);
+    start_checkup(&mut guest, 1);
+    assert_eq!(guest.worker.running_count(), 1);
+
+    guest.wait(2_000 * MS);
+    assert_eq!(guest.worker.end_reason(), Some("it is idle"));
+}
+
+#[test]
+fn the_survey_is_sent_after_a_change_and_to_a_new_leader() {
+    let mut worker = a_worker().build();
+    assert_eq!(surveys_after_tick(&mut worker), []);
+
+    worker.step(Event::Dialed {
+        unreachable: Vec::new(),
+    });
+    assert_eq!(surveys_after_tick(&mut worker), [MASTER]);
+    assert_eq!(surveys_after_tick(&mut worker), []);
+
+    worker.leads(MASTER2, 9);
+    assert_eq!(surveys_after_tick(&mut worker), [MASTER2]);
+}
+
+/// The peers to which the next tick sends a survey.
+fn surveys_after_tick(worker: &mut Scenario) -> Vec<PeerId> {
+    worker.frames.clear();
+    worker.tick();
+    worker
+        .frames
+        .iter()
+        .filter(|(_, frame)| frame[0] == Kind::WorkerSurvey as u8)
+        .map(|(to, _)| *to)
+        .collect()
 }

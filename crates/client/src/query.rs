@@ -2,9 +2,10 @@
 
 use wire::query::{
     ChunkOfJob, FindJob, GetFile, GetJob, GetStatus, ListFileUsers, ListFiles, ListInputCounts,
-    ListJobs, ListNodes, ListQuestion, ListRunning, ListStates, Paging, Question,
+    ListJobs, ListNodes, ListQuestion, ListRunning, ListStates, ListSurveys, Paging, Question,
 };
 use wire::record::{FileRecord, JobRecord, NodeInputs, NodeRecord, StateRecord, StatusRecord};
+use wire::survey::{NodeSurvey, Survey};
 use wire::{ErrorCode, FileId, JobId, MasterAddress, NodeId, ToClient};
 
 use crate::{ClientError, Connection, JobSelector};
@@ -294,6 +295,24 @@ impl Connection {
     /// Returns statistics about how programs read their inputs on each worker.
     pub fn inputs(&mut self) -> Result<Vec<NodeInputs>, ClientError> {
         self.list(ListInputCounts::default())
+    }
+
+    /// Returns the surveys of all workers, or of `node`. Workers and masters of 0.1.0 have none.
+    pub fn surveys(&mut self, node: Option<NodeId>) -> Result<Vec<NodeSurvey>, ClientError> {
+        let question = ListSurveys {
+            node,
+            ..ListSurveys::default()
+        };
+        match self.list(question) {
+            // Older masters cannot read the query.
+            Err(ClientError::Refused { .. }) => Ok(Vec::new()),
+            answer => answer,
+        }
+    }
+
+    /// Returns the survey of a worker, if the leader has one.
+    pub fn survey_of(&mut self, node: NodeId) -> Result<Option<Survey>, ClientError> {
+        Ok(self.surveys(Some(node))?.pop().map(|found| found.survey))
     }
 
     /// Returns the state of the cluster.

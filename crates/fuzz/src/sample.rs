@@ -24,6 +24,7 @@ pub fn frames() -> Vec<Vec<u8>> {
         dispatch::worker_statuses(),
         dispatch::worker_inventories(),
         dispatch::leases(),
+        vec![dispatch::survey()],
         dispatch::balancer_messages(),
         master::master_messages(),
         query::queries(),

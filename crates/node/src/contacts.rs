@@ -38,7 +38,7 @@ pub(crate) fn save(dir: &Path, contacts: &Contacts) -> io::Result<()> {
 
 /// Reads the file. Nothing is lost if it is missing or damaged: the masters send its contents
 /// again.
-pub(crate) fn load(dir: &Path) -> Contacts {
+pub fn load(dir: &Path) -> Contacts {
     let text = match fs::read_to_string(dir.join(FILE)) {
         Ok(text) => text,
         Err(error) => {

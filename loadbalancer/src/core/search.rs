@@ -134,6 +134,10 @@ impl LoadBalancer {
         if count == 0 || !self.may_run(worker, view) {
             return 0;
         }
+        // Checkups count towards no share or limit, so many of them could take all slots.
+        if view.shape.is_checkup() && self.has_checkup(worker) {
+            return 0;
+        }
 
         if let Some(opening) = &vacancy.opening
             && view
@@ -155,6 +159,13 @@ impl LoadBalancer {
         count
             .min(worker.load.chunks)
             .min(self.count_admitted(worker, view))
+    }
+
+    fn has_checkup(&self, worker: &WorkerView) -> bool {
+        worker.load.jobs.iter().any(|(job, load)| {
+            let view = self.log.jobs.get(job);
+            load.holding > 0 && view.is_some_and(|view| view.shape.is_checkup())
+        })
     }
 
     /// Number of further chunks that fit into the CPUs for which the job's project has admitted

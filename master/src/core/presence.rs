@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::health::DiskState;
 use wire::record::{InputCounts, NodeInputs, RunLoad};
 use wire::running::RunningChunk;
+use wire::survey::{NodeSurvey, Survey};
 use wire::suspicion::{Suspicion, Suspicions};
 use wire::{
     BootNonce, ChunkRange, DecodeError, Duration, Instant, JobId, LoadBalancerHeartbeat, NodeId,
-    Reader, Record, Role, WallTime, WorkerStatus,
+    Reader, Record, Role, WallTime, WorkerStatus, WorkerSurvey,
 };
 
 use super::entry::RunningRange;
@@ -34,6 +35,8 @@ pub(super) struct Presence {
     jobs: BTreeMap<JobId, u64>,
     /// Each worker's statistics on input files.
     inputs: BTreeMap<NodeId, InputCounts>,
+    /// Each worker's last survey, with the boot that has sent it.
+    surveys: BTreeMap<NodeId, (BootNonce, Survey)>,
     /// The workers and storage nodes whose disks are not well.
     disks: BTreeMap<NodeId, DiskState>,
 }
@@ -127,6 +130,34 @@ impl Presence {
         if is_worker && self.is_current(node, status.boot) {
             self.inputs.insert(node, InputCounts::from_status(status));
         }
+    }
+
+    /// Records the survey of a worker, unless it is malformed or from an earlier boot.
+    pub(super) fn on_survey(&mut self, state: &State, fixed: &WorkerSurvey, body: &[u8]) {
+        let node = fixed.header.sender();
+        let is_registered = state
+            .nodes
+            .get(&node)
+            .is_some_and(|record| record.role == Role::Worker && record.boot == fixed.boot);
+        if is_registered && let Ok(survey) = Survey::from_record_lenient(body) {
+            self.surveys.insert(node, (fixed.boot, survey.bounded()));
+        }
+    }
+
+    /// The surveys of the registered boots of all workers, or of `only`.
+    pub(super) fn surveys(
+        &self,
+        state: &State,
+        only: Option<NodeId>,
+    ) -> impl Iterator<Item = NodeSurvey> {
+        self.surveys
+            .iter()
+            .filter(move |(node, _)| only.is_none_or(|only| only == **node))
+            .filter(|(node, (boot, _))| state.nodes.get(node).is_some_and(|it| it.boot == *boot))
+            .map(|(node, (_, survey))| NodeSurvey {
+                node: *node,
+                survey: survey.clone(),
+            })
     }
 
     pub(super) fn set_disk(&mut self, node: NodeId, disk: DiskState) {
@@ -283,6 +314,7 @@ impl Presence {
 
         self.contacts.remove(&worker);
         self.inputs.remove(&worker);
+        self.surveys.remove(&worker);
         self.disks.remove(&worker);
     }
 

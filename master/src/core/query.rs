@@ -146,6 +146,11 @@ impl Core {
             AnyQuestion::ListInputCounts(list) => {
                 encoded(list, by_position(self.presence.inputs(), list.page))
             }
+            AnyQuestion::ListSurveys(list) => {
+                let own = matches!(by, Caller::Worker(_)).then_some(asker.node);
+                let surveys = self.presence.surveys(&self.state, own.or(list.node));
+                encoded(list, by_position(surveys, list.page))
+            }
             AnyQuestion::GetStatus(get) => encoded(get, self.status(asker.now)),
             AnyQuestion::ListAccounts(list) => encoded(list, self.accounts(by, list.page)),
             AnyQuestion::GetOwnAccount(get) => encoded(get, self.own_account(by)?),

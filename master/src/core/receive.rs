@@ -104,6 +104,9 @@ impl Core {
             ToMaster::LoadBalancerHeartbeat(fixed, body) => {
                 self.on_balancer_heartbeat(from, &fixed, body, turn)
             }
+            ToMaster::WorkerSurvey(fixed, body) => {
+                self.presence.on_survey(&self.state, &fixed, body)
+            }
             ToMaster::Query(..) => self.answer_when_confirmed(received, turn),
             // Only a watch that is ahead of this state needs leadership confirmed. Other answers
             // name the range of indexes that they cover, so they are correct even if this leader

@@ -129,9 +129,9 @@ impl JobShape {
     /// What a chunk holds on a worker of this kind.
     pub fn need_on(&self, kind: &WorkerKind, account: AccountId) -> ChunkNeed {
         let mut resources = self.resources();
-        resources.memory = self
-            .memory
-            .unwrap_or(kind.default_memory.min(kind.total.memory));
+        if self.memory.is_none() && !self.is_checkup() {
+            resources.memory = kind.default_memory.min(kind.total.memory);
+        }
         if self.requirements.is_exclusive {
             resources.cpus_milli = resources.cpus_milli.max(kind.total.cpus_milli);
         }

@@ -99,6 +99,10 @@ impl JobSpec {
     /// Checks the job in a `submit_job` with this body and number of chunks.
     pub fn check(&self, body: &JobBody<'_>, chunk_count: u32) -> Result<(), SpecError> {
         self.check_chunks(chunk_count)?;
+        if self.limits.cpus_milli == 0 && !self.is_checkup(body) {
+            return Err(SpecError::NoCpu);
+        }
+
         self.check_command(body)?;
         self.check_inputs(body)?;
         self.check_project()?;
@@ -252,12 +256,7 @@ impl JobSpec {
             });
         }
         self.array.check_distinct()?;
-        self.check_table()?;
-        if self.limits.cpus_milli == 0 {
-            Err(SpecError::NoCpu)
-        } else {
-            Ok(())
-        }
+        self.check_table()
     }
 
     fn check_table(&self) -> Result<(), SpecError> {

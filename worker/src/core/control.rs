@@ -19,6 +19,12 @@ impl Worker {
             .map(|(slot, run)| (slot, run.run))
     }
 
+    /// True for a checkup. It holds no resources, so its owner may neither suspend it nor run
+    /// commands beside it.
+    fn is_checkup(&self, job: JobId) -> bool {
+        self.jobs.at(job).is_some_and(|job| job.shape.is_checkup())
+    }
+
     /// Sends the output of a running chunk. The answer is empty if the requested attempt is not
     /// running here.
     pub(super) fn on_read_output(
@@ -101,7 +107,7 @@ impl Worker {
             .is_some_and(|job| job.shape.has_image);
         let found = self
             .running_attempt(job_uuid, chunk, attempt)
-            .filter(|_| !has_image)
+            .filter(|_| !has_image && !self.is_checkup(job_uuid))
             .zip(SignalTarget::from_number(target));
         self.send(
             from,
@@ -152,7 +158,8 @@ impl Worker {
         } = *fixed;
 
         match (
-            self.running_attempt(job_uuid, chunk, attempt),
+            self.running_attempt(job_uuid, chunk, attempt)
+                .filter(|_| !self.is_checkup(job_uuid)),
             SessionStep::from_record(body),
         ) {
             (Some((slot, run)), Ok(step)) => actions.push(Action::Converse {

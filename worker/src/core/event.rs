@@ -10,6 +10,7 @@ use wire::query::AnyQuestion;
 use wire::record::RunLoad;
 use wire::record::{InputCounts, NodeRecord, StoredFile};
 use wire::result::Bundle;
+use wire::survey::Unreachable;
 use wire::{
     Contacts, ErrorCode, FileId, JobId, Keep, MasterAction, MasterAddress, OutputRead,
     OutputStream, PeerId, SessionStep, WallTime, WorkerRequest,
@@ -281,6 +282,10 @@ pub enum Event<'a> {
     /// Statistics of input reads so far. Sent with the next heartbeat or result.
     InputsCounted {
         counts: InputCounts,
+    },
+    /// The endpoints of `Worker::needed_endpoints` were dialed, and these did not answer.
+    Dialed {
+        unreachable: Vec<Unreachable>,
     },
     /// The run did not get what it needs, so its exit code says nothing.
     Disturbed {

@@ -193,6 +193,7 @@ impl Worker {
             .at_mut(self.queue.at(index).job)
             .expect("a job with chunks is known");
         job.running += 1;
+        self.activity.has_started |= !job.shape.is_checkup();
         let need = job.need.clone();
         let seed_peer = job.seed_peer;
         let lease_end = job.freezes.then_some(self.lease.ends_at);

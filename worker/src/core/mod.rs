@@ -34,6 +34,7 @@ mod seed;
 mod settings;
 mod slots;
 mod stop;
+mod survey;
 
 use wire::job::WorkerKind;
 use wire::record::InputCounts;
@@ -51,6 +52,7 @@ pub use settings::{
     COLLECT_TIME_MAX, CoreConfig, DEFAULT_MEMORY, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_RANGES_MAX,
     RESULT_HOLD, ServerAddress, UNCONFIRMED_MAX,
 };
+pub use survey::NeededEndpoint;
 
 use assignment::Assignment;
 use cpus::CpuLoads;
@@ -64,6 +66,7 @@ use result::Results;
 use saves::Saves;
 use slots::{Slots, StopReason};
 use stop::{Activity, EndStage};
+use survey::SurveyState;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Timer {
@@ -131,6 +134,7 @@ pub struct Worker {
     lifetime: EndStage,
     activity: Activity,
     inputs: InputCounts,
+    survey: SurveyState,
     timers: TimerTable<Timer>,
     /// Time of the last heartbeat.
     heartbeat_at: Instant,
@@ -176,6 +180,7 @@ impl Worker {
             lifetime: EndStage::Running,
             activity: Activity::new(now),
             inputs: InputCounts::default(),
+            survey: SurveyState::default(),
             timers,
             heartbeat_at: now,
             last_run: settings.left.len() as u64,
@@ -233,6 +238,7 @@ impl Worker {
             Event::Measured { loads } => self.on_measured(loads),
             Event::ClockOffset { offset_us } => self.lease.clock_offset_us = offset_us,
             Event::InputsCounted { counts } => self.inputs = counts,
+            Event::Dialed { unreachable } => self.survey.on_dialed(unreachable),
             Event::Disturbed { run, by } => self.slots.disturb(by, |held| held.run == run),
             Event::JobDisturbed { job, by } => self
                 .slots
@@ -243,6 +249,7 @@ impl Worker {
         if self.masters.leader() != leader {
             self.resend_all_results(now, actions);
             self.request_lease(now, actions);
+            self.survey.send_again();
         }
         if self.is_disk_low {
             // Drop idle jobs: their cached inputs may be the only space that can be freed.
@@ -468,6 +475,7 @@ impl Worker {
         self.report_results_if_due(now, actions);
         self.request_lease_if_due(now, actions);
         self.send_credit_if_due(now, actions);
+        self.send_survey_if_due(now, actions);
     }
 
     /// Returns a status with only the fields that describe the worker itself. The caller fills in

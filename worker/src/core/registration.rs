@@ -276,6 +276,7 @@ impl Worker {
             self.assignment.confirmed_index = self.assignment.confirmed_index.max(welcome.index);
         }
 
+        self.survey.follow(&nodes);
         let left = self.load_balancers.follow(&nodes);
         actions.extend(left.into_iter().map(|peer| Action::Disconnect { peer }));
         self.connect_load_balancers(actions);

@@ -13,7 +13,7 @@ use wire::{Cause, Duration, FixedPart, Instant, Inventory, PeerId};
 use super::event::{Action, SlotIndex};
 use super::settings::{END_WAIT_MAX, RETURN_DELAY_MAX};
 use super::slots::StopReason;
-use super::{EndedCounts, Timer, Worker};
+use super::{Timer, Worker};
 
 /// The stages of a worker that has an end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,8 +34,8 @@ pub(super) enum EndStage {
 pub(super) struct Activity {
     busy_at: Instant,
     led_at: Instant,
-    /// The chunks that had ended at `busy_at`. Short ones start and end between two checks.
-    ended: EndedCounts,
+    /// True if a chunk has started since `busy_at`. Short ones start and end between two checks.
+    pub(super) has_started: bool,
 }
 
 impl Activity {
@@ -43,7 +43,7 @@ impl Activity {
         Self {
             busy_at: now,
             led_at: now,
-            ended: EndedCounts::default(),
+            has_started: false,
         }
     }
 }
@@ -85,14 +85,13 @@ impl Worker {
 
     /// Ends a guest that has been idle, or without a leader, for too long.
     pub(super) fn check_activity(&mut self, now: Instant) {
-        let has_chunks =
-            self.running_count() + self.unconfirmed_count() > 0 || self.queued_count() > 0;
-        if has_chunks || self.ended != self.activity.ended {
-            self.activity = Activity {
-                busy_at: now,
-                ended: self.ended,
-                ..self.activity
-            };
+        // Checkups do not count, or a regular `zg doctor` would keep a guest for ever.
+        let has_chunks = self
+            .jobs
+            .all()
+            .any(|(_, job)| !job.held.is_empty() && !job.shape.is_checkup());
+        if std::mem::take(&mut self.activity.has_started) || has_chunks {
+            self.activity.busy_at = now;
         }
         if self.masters.leader().is_some() {
             self.activity.led_at = now;

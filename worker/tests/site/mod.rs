@@ -311,6 +311,7 @@ impl Site {
                 let frame = heartbeat.frame(self.master.node, &[]);
                 self.master.send(came.from, frame);
             }
+            Message::WorkerSurvey(..) => {}
             // The worker is shutting down.
             Message::ChangeNode(..) => {}
             // The worker asks which of its cached files still exist, and keeps them until it is

@@ -1,10 +1,12 @@
 //! Messages of workers and load balancers.
 
+use wire::abilities::{Abilities, Ability, Lack};
 use wire::credit::{Credit, CreditReport, JobCredit, WorkerRoom};
 use wire::explanation::Explanation;
 use wire::job::JobBody;
 use wire::record::{RunLoad, records_bytes};
 use wire::running::encode_running;
+use wire::survey::{Survey, Unreachable};
 use wire::*;
 
 use super::subject::{
@@ -154,7 +156,32 @@ pub(super) fn worker_inventories() -> Vec<Vec<u8>> {
     frames
 }
 
-/// Messages from load balancers to workers and masters.
+/// A worker's survey.
+pub(super) fn survey() -> Vec<u8> {
+    let survey = Survey {
+        abilities: Abilities {
+            lacks: vec![Lack {
+                ability: Ability::Overlay,
+                why: "permission denied".into(),
+                cure: "allow it".into(),
+            }],
+            mount: Some("/mnt".into()),
+            scratch: "/var/tmp".into(),
+        },
+        unreachable: vec![Unreachable {
+            node: BALANCER,
+            address: "head:7101".into(),
+            why: "timed out".into(),
+        }],
+        has_dialed: true,
+    };
+    let fixed = WorkerSurvey {
+        boot: BOOT,
+        ..WorkerSurvey::DEFAULT
+    };
+    fixed.frame(WORKER, &survey.to_record())
+}
+
 /// A worker's request for a lease, and the master's reply.
 pub(super) fn leases() -> Vec<Vec<u8>> {
     let items = &items(JOBS[0])[..2];
@@ -178,6 +205,7 @@ pub(super) fn leases() -> Vec<Vec<u8>> {
     ]
 }
 
+/// Messages from load balancers to workers and masters.
 pub(super) fn balancer_messages() -> Vec<Vec<u8>> {
     let mut frames = vec![
         InventoryRequest {

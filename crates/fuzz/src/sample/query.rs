@@ -65,6 +65,7 @@ pub fn questions() -> Vec<AnyQuestion> {
         CheckStored { files: vec![file] }.into(),
         ListNodes { page }.into(),
         ListInputCounts { page }.into(),
+        ListSurveys { page, node: None }.into(),
         GetStatus.into(),
         ListAccounts { page }.into(),
         GetOwnAccount.into(),

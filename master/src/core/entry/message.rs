@@ -102,6 +102,7 @@ impl<'a> LogRequest<'a> {
             ToMaster::Error(..)
             | ToMaster::FileRequest(..)
             | ToMaster::LoadBalancerHeartbeat(..)
+            | ToMaster::WorkerSurvey(..)
             | ToMaster::Query(..)
             | ToMaster::Watch(..)
             | ToMaster::ReadOutput(..)

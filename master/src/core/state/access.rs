@@ -77,6 +77,7 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
             "only workers may ask for leases",
         ),
         ToMaster::WorkerStatus(..)
+        | ToMaster::WorkerSurvey(..)
         | ToMaster::OutputRead(..)
         | ToMaster::ChunkRequeued(..)
         | ToMaster::ChunkSignaled(..)
@@ -180,6 +181,7 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
     let is_worker = matches!(by, Caller::Worker(_));
     let (is_allowed, who) = match question {
         AnyQuestion::ListNodes(_)
+        | AnyQuestion::ListSurveys(_)
         | AnyQuestion::GetJob(_)
         | AnyQuestion::ListChunks(_)
         | AnyQuestion::ListSegments(_)

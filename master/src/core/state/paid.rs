@@ -124,7 +124,8 @@ impl State {
 
     /// The CPU time that a fund must cover for each running chunk of a job, in microseconds.
     fn covered_time(&self, job: &AcceptedJob) -> u64 {
-        let mut cpus_milli = u64::from(job.settings.limits.cpus_milli);
+        // A checkup holds no CPUs.
+        let mut cpus_milli = u64::from(job.settings.limits.cpus_milli).max(1);
         if job.control.memory.is_some() || job.settings.shape.requirements.is_exclusive {
             let shape = job.shape();
             let of_cluster = self

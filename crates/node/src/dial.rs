@@ -1,0 +1,74 @@
+//! Finds out whether this machine can open a TCP connection to an endpoint.
+
+use std::fmt;
+use std::net::{TcpStream, ToSocketAddrs};
+use std::thread;
+use std::time::Duration;
+
+/// Time limit of the lookup, and of each connection.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What became of a connection to an address.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Dialed {
+    Open,
+    /// The lookup of the host name did not end.
+    DnsSilent,
+    NameUnknown,
+    /// With the words of the system.
+    Closed(String),
+}
+
+impl fmt::Display for Dialed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Open => "the port is open",
+            Self::DnsSilent => "the DNS server is silent",
+            Self::NameUnknown => "the host name is unknown",
+            Self::Closed(why) => why,
+        })
+    }
+}
+
+/// The host and port of an endpoint, without its token. `None` if it does not use TCP.
+pub fn host_and_port(endpoint: &str) -> Option<&str> {
+    let rest = endpoint
+        .strip_prefix("tcp://")
+        .or(endpoint.strip_prefix("plain://"))?;
+    rest.split('/').next()
+}
+
+/// Connects to `HOST:PORT`, and closes the connection at once.
+pub fn dial(address: &str) -> Dialed {
+    let name = address.to_owned();
+    let (tx, rx) = crate::channel::unbounded();
+    // A lookup cannot be interrupted, so its thread is left behind.
+    let lookup = thread::Builder::new().spawn(move || drop(tx.send(name.to_socket_addrs())));
+    if let Err(error) = lookup {
+        return Dialed::Closed(format!("cannot start a thread: {error}"));
+    }
+    let Ok(found) = rx.recv_timeout(TIMEOUT) else {
+        return Dialed::DnsSilent;
+    };
+
+    let mut dialed = Dialed::NameUnknown;
+    for address in found.into_iter().flatten() {
+        match TcpStream::connect_timeout(&address, TIMEOUT) {
+            Ok(_) => return Dialed::Open,
+            Err(error) => dialed = Dialed::Closed(error.kind().to_string()),
+        }
+    }
+    dialed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_never_contains_a_token() {
+        assert_eq!(host_and_port("plain://s1:7202/secret"), Some("s1:7202"));
+        assert_eq!(host_and_port("tcp://[::1]:7001"), Some("[::1]:7001"));
+        assert_eq!(host_and_port("ipc:///run/bulk"), None);
+    }
+}

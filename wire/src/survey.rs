@@ -1,0 +1,76 @@
+//! What a worker reports about its machine and its network.
+//!
+//! The leader keeps the last survey of each worker in memory. Any account can run a worker, so the
+//! leader bounds a survey, and clients escape its texts.
+
+use crate::NodeId;
+use crate::abilities::Abilities;
+
+/// Maximum number of unreachable addresses in a survey.
+pub const UNREACHABLE_MAX: usize = 16;
+/// Maximum size of each text in a survey, in bytes.
+pub const TEXT_SIZE_MAX: usize = 1024;
+
+/// The body of a `worker_survey`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct Survey {
+    #[bilrost(1)]
+    pub abilities: Abilities,
+    #[bilrost(2)]
+    pub unreachable: Vec<Unreachable>,
+    /// False until the worker has dialed the addresses of the cluster once.
+    #[bilrost(3)]
+    pub has_dialed: bool,
+}
+
+/// An address to which a worker cannot connect.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct Unreachable {
+    /// The node that has announced it.
+    #[bilrost(1)]
+    pub node: NodeId,
+    /// Host and port.
+    #[bilrost(2)]
+    pub address: String,
+    #[bilrost(3)]
+    pub why: String,
+}
+
+/// The survey of one worker, in the answer to a query of `surveys`.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct NodeSurvey {
+    #[bilrost(1)]
+    pub node: NodeId,
+    #[bilrost(2)]
+    pub survey: Survey,
+}
+
+impl Survey {
+    /// Keeps one lack of each ability, and cuts off what exceeds the limits.
+    pub fn bounded(mut self) -> Self {
+        let abilities = &mut self.abilities;
+        abilities.lacks.sort_by_key(|lack| lack.ability);
+        abilities.lacks.dedup_by_key(|lack| lack.ability);
+        self.unreachable.truncate(UNREACHABLE_MAX);
+
+        shorten(&mut abilities.scratch);
+        if let Some(mount) = &mut abilities.mount {
+            shorten(mount);
+        }
+        for lack in &mut abilities.lacks {
+            shorten(&mut lack.why);
+            shorten(&mut lack.cure);
+        }
+        for unreachable in &mut self.unreachable {
+            shorten(&mut unreachable.address);
+            shorten(&mut unreachable.why);
+        }
+
+        // A clone does not keep the capacity of what was cut off.
+        self.clone()
+    }
+}
+
+fn shorten(text: &mut String) {
+    text.truncate(text.floor_char_boundary(TEXT_SIZE_MAX));
+}

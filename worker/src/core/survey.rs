@@ -1,0 +1,93 @@
+//! Reports the worker's abilities, and the addresses that it cannot reach, to the leader.
+//!
+//! The report is a message of its own, so heartbeats stay small, and masters of 0.1.0 refuse only
+//! this message. It has no answer, and is repeated in case it was lost.
+
+use wire::record::NodeRecord;
+use wire::survey::{Survey, Unreachable};
+use wire::{Duration, Instant, NodeId, Record, Role, WorkerSurvey};
+
+use super::Worker;
+use super::event::Action;
+
+const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// An endpoint that a worker must be able to reach.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NeededEndpoint {
+    pub node: NodeId,
+    pub role: Role,
+    pub name: String,
+    pub endpoint: String,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SurveyState {
+    needed: Vec<NeededEndpoint>,
+    /// `None` until the shell has dialed.
+    unreachable: Option<Vec<Unreachable>>,
+    /// `None` = the leader does not have the current survey.
+    sent_at: Option<Instant>,
+}
+
+impl SurveyState {
+    /// Takes the needed endpoints from the masters' list of nodes.
+    pub(super) fn follow(&mut self, nodes: &[NodeRecord]) {
+        self.needed.clear();
+        for node in nodes {
+            // The second port of a master is only for other masters.
+            let bulk = (node.role == Role::Storage).then_some(&node.bulk_endpoint);
+            for endpoint in [&node.endpoint].into_iter().chain(bulk) {
+                self.needed.push(NeededEndpoint {
+                    node: node.node,
+                    role: node.role,
+                    name: node.name.clone(),
+                    endpoint: endpoint.clone(),
+                });
+            }
+        }
+    }
+
+    pub(super) fn on_dialed(&mut self, unreachable: Vec<Unreachable>) {
+        self.unreachable = Some(unreachable);
+        self.send_again();
+    }
+
+    pub(super) fn send_again(&mut self) {
+        self.sent_at = None;
+    }
+}
+
+impl Worker {
+    /// The endpoints of the masters, load balancers and storage nodes.
+    pub fn needed_endpoints(&self) -> &[NeededEndpoint] {
+        &self.survey.needed
+    }
+
+    pub(super) fn send_survey_if_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let sent_at = self.survey.sent_at;
+        let is_due = sent_at.is_none_or(|at| now.since(at) >= SURVEY_INTERVAL);
+        if !is_due || !self.masters.is_registered() {
+            return;
+        }
+        let Some(leader) = self.masters.leader() else {
+            return;
+        };
+
+        self.survey.sent_at = Some(now);
+        let survey = Survey {
+            abilities: self.settings.abilities.clone(),
+            unreachable: self.survey.unreachable.clone().unwrap_or_default(),
+            has_dialed: self.survey.unreachable.is_some(),
+        };
+        if survey == Survey::default() {
+            return;
+        }
+
+        let fixed = WorkerSurvey {
+            boot: self.settings.boot,
+            ..WorkerSurvey::DEFAULT
+        };
+        self.send(leader, fixed, &survey.bounded().to_record(), actions);
+    }
+}
