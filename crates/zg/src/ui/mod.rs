@@ -9,6 +9,7 @@ pub mod nodes;
 pub mod printer;
 pub mod progress;
 pub mod results;
+pub mod sandbox;
 pub mod screen;
 pub mod wait;
 pub mod words;

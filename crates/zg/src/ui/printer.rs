@@ -3,6 +3,7 @@
 //! The output of a job with a single chunk is printed as it is written. If there are several, the
 //! output of each is printed when that chunk ends.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};
 
 use clap::Args;
@@ -18,12 +19,13 @@ use terminal::job::wait_failure;
 use terminal::output::{Output, eprint};
 use wire::record::ChunkRecord;
 use wire::{
-    ArraySpec, Cause, ChunkRange, ChunkSet, ChunkState, Duration, FileAddress, JobId, OutputStream,
+    ArraySpec, Cause, ChunkRange, ChunkSet, ChunkState, Duration, FileAddress, JobId, NodeId,
+    OutputStream,
 };
 
 use super::label::LineLabel;
 use super::progress::{self, JobBar, JobSummary};
-use super::wait;
+use super::{sandbox, wait};
 
 /// Number of chunk records in one request.
 const CHUNKS_PER_REQUEST: u32 = 256;
@@ -68,6 +70,10 @@ pub struct Printer<'a> {
     not_found: Option<String>,
     /// True if the program is a file of this machine that was not sent.
     has_unsent_program: bool,
+    /// True if the job should have a sandbox.
+    expects_sandbox: bool,
+    /// The workers whose lack of a sandbox was noted.
+    noted_workers: BTreeSet<NodeId>,
     /// Why the first unsuccessful chunk did not finish.
     pub reason: Option<String>,
     /// Number of printed chunks that failed, or were canceled or aborted.
@@ -90,6 +96,8 @@ impl<'a> Printer<'a> {
         Ok(Self {
             not_found: Some(command::not_found_reason(&draft)),
             has_unsent_program: command::is_unsent(&draft.spec.project),
+            expects_sandbox: sandbox::is_promised(&draft.spec),
+            noted_workers: BTreeSet::new(),
             connection,
             submitted,
             array: draft.spec.array,
@@ -330,6 +338,7 @@ impl<'a> Printer<'a> {
             print(bundle.stderr(), &mut io::stderr().lock(), true)?;
         }
 
+        self.note_missing_sandbox(chunk);
         self.summary.add(chunk);
         let exit = exit_code(chunk);
         let mut reason = failure_reason(chunk);
@@ -369,6 +378,17 @@ impl<'a> Printer<'a> {
             self.exit = if self.chunk_count == 1 { exit } else { 1 };
         }
         Ok(())
+    }
+
+    fn note_missing_sandbox(&mut self, chunk: &ChunkRecord) {
+        if self.expects_sandbox
+            && self.output.shows_progress()
+            && let Some(worker) = sandbox::worker_without(chunk)
+            && self.noted_workers.insert(worker)
+        {
+            let line = sandbox::line(self.connection, worker);
+            self.output.note(&format!("zg: {line}"));
+        }
     }
 }
 
