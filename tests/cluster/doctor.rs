@@ -3,8 +3,9 @@
 use std::fs;
 use std::net::UdpSocket;
 use std::process::Command;
+use std::thread;
 
-use crate::support::{Dev, Operator, Process, SmallDisk, ZG, run, signal, until};
+use crate::support::{Dev, Operator, Process, SmallDisk, ZG, run, shell, signal, until, worker_of};
 
 /// Waits until the doctor has found a problem, and has said all of these words.
 fn expect_named(mut doctor: impl FnMut() -> Command, words: &[&str]) {
@@ -50,6 +51,105 @@ fn a_missing_backup_and_a_wrong_clock_are_named() {
         || at("+2d"),
         &["the clock of this machine is", "ahead", "timedatectl"],
     );
+}
+
+#[test]
+fn a_test_job_runs_on_a_busy_worker_and_is_removed() {
+    let dev = Dev::start_with(1, &["--cpus", "2", "--mem", "512M", "--no-gateway"]);
+    let long = dev.submit(&["--cpus", "2", "--mem", "512M", "--", "sleep", "1h"]);
+    dev.wait_until("the worker is full", || {
+        dev.job(&long)["state"] == "running"
+    });
+    let waiting = dev.submit(&["--", "true"]);
+
+    // Each worker gets one checkup at a time.
+    let outputs = thread::scope(|scope| {
+        [(); 3]
+            .map(|()| scope.spawn(|| dev.zg(&["doctor"])))
+            .map(|doctor| doctor.join().expect("it does not panic"))
+    });
+    for output in outputs {
+        let said = output.text();
+        assert!(said.contains("a test job succeeded on 1 worker"), "{said}");
+    }
+
+    assert_eq!(dev.list(&["job", "list", "--all"], "jobs").len(), 2);
+    assert_eq!(dev.job(&waiting)["state"], "waiting");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_worker_on_which_jobs_fail_is_named() {
+    let dev = Dev::start(1);
+    dev.zg(&["invite", "worker"]).expect_success();
+    let mut without_shell = Command::new("unshare");
+    without_shell
+        .args(["--mount", "sh", "-c"])
+        .arg("mount --bind /bin/false /bin/sh && exec \"$0\" join worker.invitation --dir w --name bad")
+        .arg(ZG)
+        .current_dir(dev.folder());
+    let _worker = Process::of(&mut without_shell, &dev.folder().join("bad.log"));
+
+    expect_named(
+        || dev.command(&["doctor"]),
+        &[
+            "the test job failed on worker bad: exit 1",
+            "succeeded on 1 worker",
+        ],
+    );
+}
+
+#[test]
+fn the_worker_of_another_account_is_not_tried() {
+    let dev = Dev::start(1);
+    shell(&dev, "add ann").expect_success();
+    let _worker = worker_of(&dev, "ann");
+    dev.wait_until("the doctor names it", || {
+        let said = dev.zg(&["doctor"]).text();
+        said.contains("no test job ran on worker ann/") && said.contains("serves another account")
+    });
+}
+
+#[test]
+fn a_worker_names_an_address_that_it_cannot_reach() {
+    let dev = Dev::start_with(1, &["--masters", "3", "--no-gateway"]);
+    dev.configure(&["storage1"], |settings| {
+        format!("endpoint = \"tcp://127.0.0.1:1\"\n{settings}")
+    });
+
+    let words = "cannot reach storage storage1 at 127.0.0.1:1: connection refused";
+    expect_named(
+        || dev.command(&["doctor"]),
+        &[&format!("worker worker1 {words}")],
+    );
+    let log = fs::read_to_string(dev.cluster.join("worker1.log")).expect("a log");
+    assert!(log.contains(words), "{log}");
+
+    dev.restart(&[&dev.name_of("is_leader", true)]);
+    dev.wait_until("the new leader knows it", || {
+        let info = dev.zg(&["node", "info", "worker1"]).text();
+        info.contains("127.0.0.1:1: connection refused")
+    });
+}
+
+#[test]
+fn a_job_that_ran_without_a_sandbox_names_its_worker_once() {
+    let dev = Dev::start(1);
+    let words = "worker worker1 ran this job without a sandbox";
+    dev.configure(&["worker1"], |settings| {
+        format!("sandbox = false\n{settings}")
+    });
+
+    let failed = dev.zg(&["run", "--array", "1-3", "--", "false"]);
+    assert_eq!(failed.stderr.matches(words).count(), 1, "{}", failed.stderr);
+    assert!(dev.zg(&["explain", "1"]).text().contains(words));
+
+    assert_eq!(dev.zg(&["-q", "run", "--", "true"]).stderr, "");
+    let asked = dev
+        .zg(&["run", "--no-sandbox", "--", "true"])
+        .expect_success();
+    assert!(!asked.stderr.contains(words), "{}", asked.stderr);
+    assert!(!dev.zg(&["explain", "3"]).text().contains(words));
 }
 
 #[test]

@@ -8,6 +8,7 @@ use crate::usage::hours;
 use crate::{ResultEntry, array_text};
 use serde_json::{Value, json};
 use wire::SandboxLevel;
+use wire::abilities::Ability;
 use wire::explanation::{Explanation, Obstacle};
 use wire::job::Input;
 use wire::record::RunLoad;
@@ -354,28 +355,37 @@ pub fn node(node: &NodeRecord) -> NodeJson {
 
 /// What a worker cannot enforce, because it lacks control groups or a sandbox.
 pub fn not_enforced(node: &NodeRecord) -> Vec<&'static str> {
+    gaps(node).into_iter().map(|(_, text)| text).collect()
+}
+
+/// Each text of `not_enforced`, with the ability whose lack causes it.
+pub fn gaps(node: &NodeRecord) -> Vec<(Ability, &'static str)> {
     let has_no_sandbox = node.sandbox == SandboxLevel::None;
     let gaps = [
         (
             !node.offer.limits_cpus,
+            Ability::ControlGroups,
             "CPUs: a program that changes its affinity can use all (no control groups)",
         ),
         (
             !node.offer.limits_memory,
+            Ability::ControlGroups,
             "memory: --mem limits each process, and chunks without it can use all (no control groups)",
         ),
         (
             has_no_sandbox && node.offer.gpus > 0,
+            Ability::Sandbox,
             "GPUs: a program that ignores CUDA_VISIBLE_DEVICES can use all (no sandbox)",
         ),
         (
             has_no_sandbox,
+            Ability::Sandbox,
             "isolation: programs see the machine and each other (no sandbox)",
         ),
     ];
     gaps.into_iter()
-        .filter(|(applies, _)| *applies && node.role == Role::Worker)
-        .map(|(_, text)| text)
+        .filter(|(applies, ..)| *applies && node.role == Role::Worker)
+        .map(|(_, cause, text)| (cause, text))
         .collect()
 }
 

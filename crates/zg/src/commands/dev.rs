@@ -14,7 +14,7 @@ use clap::Args;
 use client::escape::quoted;
 use client::known_clusters::KnownClusters;
 use client::report::Failure;
-use client::{Cluster, Connection, account, cluster};
+use client::{ClientError, Cluster, Connection, account, cluster};
 use launch::layout::{self, Layout, Pretence, WorkerChoices};
 use launch::ready::{PROBE_INTERVAL, PROBE_TIMEOUT, READY_TIMEOUT, can_run};
 use launch::supervisor::{Processes, Signals};
@@ -23,8 +23,10 @@ use node::disk::free_bytes;
 use node::{Certificate, Endpoint, EndpointConfig};
 use terminal::context::{CommandResult, Context};
 use terminal::output::{eprint, print};
+use wire::abilities::Ability;
 use wire::{AccountId, BootNonce, ClientKey, ErrorCode, NodeId, Role, Scope};
 
+use super::doctor::WorkerFindings;
 use super::ledger::contracts::signing_account::register_person;
 use crate::role;
 
@@ -82,6 +84,8 @@ const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of the query for the jobs that stopping would affect.
 const LOSS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for the surveys of the workers.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl DevCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
@@ -197,6 +201,8 @@ fn run(
     }
 
     announce(&mut connection, layout, users)?;
+    // The workers log the same, so an error loses nothing.
+    let _ = print_lacks(&mut connection, layout);
     drop(connection);
 
     supervise(layout, processes, signals, is_temporary)
@@ -279,6 +285,36 @@ fn announce(
         let dir = add_user(connection, layout, *user)?;
         print(&format!("user {user}: zg --cluster {}", dir.display()));
     }
+    Ok(())
+}
+
+/// Prints what the workers lack, because their own warnings go to files.
+fn print_lacks(connection: &mut Connection, layout: &Layout) -> Result<(), ClientError> {
+    let is_own = |node: NodeId| layout.nodes.iter().any(|own| own.node == node);
+    connection.timeout = SURVEY_TIMEOUT;
+    let mut workers = connection.nodes()?;
+    workers.retain(|node| node.role == Role::Worker && is_own(node.node) && !node.has_left);
+
+    // A worker sends its survey just after it has registered.
+    let deadline = connection.clock().now() + SURVEY_TIMEOUT;
+    let mut surveys = Vec::new();
+    while surveys.len() < workers.len() && connection.clock().now() < deadline {
+        std::thread::sleep(PROBE_INTERVAL);
+        surveys = connection.surveys(None)?;
+        surveys.retain(|found| is_own(found.node));
+    }
+
+    let mut found = WorkerFindings::default();
+    for worker in &workers {
+        let survey = surveys.iter().find(|found| found.node == worker.node);
+        for lack in survey.iter().flat_map(|it| &it.survey.abilities.lacks) {
+            // On one's own machine, weaker limits are not worth a warning at each start.
+            if lack.ability != Ability::ControlGroups {
+                found.add_lack(worker, lack);
+            }
+        }
+    }
+    eprint(&found.text());
     Ok(())
 }
 

@@ -110,8 +110,9 @@ pub enum TopLevelCommand {
     Status,
     /// Find problems of the cluster and this machine, and suggest fixes
     ///
-    /// It asks each master directly, so it works without a leader. It exits with 1 if it finds a
-    /// problem, and with 0 if it has only advice.
+    /// It asks each master directly, so it works without a leader. It runs a small test job on
+    /// each worker, also on a busy one. It exits with 1 if it finds a problem, and with 0 if it has
+    /// only advice.
     Doctor,
     /// Watch the workers and unfinished jobs until Ctrl-C
     Top,

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use client::quantity::age_text;
 use launch::upgrade::{self, NextBuild};
+use node::dial::Dialed;
 use wire::health::{DiskState, Upkeep, VERSION};
 use wire::record::{NodeRecord, StatusRecord};
 use wire::{NodeId, NodeState, Role, WallTime};
 
-use super::survey::{Dialed, Survey};
+use super::survey::Survey;
 
 /// Smallest difference between two clocks that is reported, in microseconds.
 const CLOCK_ERROR_MIN_US: i64 = 2_000_000;
@@ -34,7 +35,7 @@ impl Severity {
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Finding {
     pub severity: Severity,
     pub what: String,
@@ -88,7 +89,7 @@ pub fn of(survey: &Survey) -> Vec<Finding> {
     all
 }
 
-fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeRecord>) -> String {
+pub fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeRecord>) -> String {
     let names: Vec<String> = nodes.into_iter().map(NodeRecord::full_name).collect();
     match names.len().saturating_sub(NAMES_MAX) {
         0 => names.join(", "),
@@ -189,24 +190,13 @@ fn state_of(survey: &Survey, node: NodeId) -> Option<NodeState> {
 fn dial_finding(whose: &str, address: &str, survey: &Survey) -> Option<Finding> {
     let readdress =
         "if it runs, set address in its settings.toml, or open the port in the firewall";
-    let (why, next) = match survey.addresses.get(address)? {
+    let why = survey.addresses.get(address)?;
+    let next = match why {
         Dialed::Open => return None,
-        Dialed::DnsSilent => (
-            "the DNS server is silent",
-            "check the servers in /etc/resolv.conf: getent hosts NAME",
-        ),
-        Dialed::NameUnknown => (
-            "the host name is unknown",
-            "add the name to the DNS, or set address in its settings.toml",
-        ),
-        Dialed::Closed(why) => (
-            &**why,
-            if survey.newest().is_some() {
-                readdress
-            } else {
-                SEE_LOG
-            },
-        ),
+        Dialed::DnsSilent => "check the servers in /etc/resolv.conf: getent hosts NAME",
+        Dialed::NameUnknown => "add the name to the DNS, or set address in its settings.toml",
+        Dialed::Closed(_) if survey.newest().is_some() => readdress,
+        Dialed::Closed(_) => SEE_LOG,
     };
 
     Some(Finding::problem(

@@ -1,30 +1,45 @@
-//! `zg doctor`: `survey` asks and measures, and `findings` decides what that means.
+//! `zg doctor`: `survey` asks and measures, and `findings` decides what that means. `workers`
+//! examines the workers.
 
+mod checkup;
 mod findings;
-mod machine;
 mod survey;
+mod workers;
 
-use client::Cluster;
 use client::escape::printable;
 use client::report::Failure;
+use client::{ClientError, Cluster};
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
 
 use findings::{Finding, Severity};
 use survey::Survey;
+pub use workers::WorkerFindings;
 
 pub fn execute(context: &Context) -> CommandResult {
     let mut findings = Vec::new();
     let mut examined = "this machine";
+    let mut workers = WorkerFindings::default();
     match context.connect() {
-        Ok(connection) => {
+        Ok(mut connection) => {
             let survey = Survey::take(connection.cluster());
             examined = "the cluster and this machine";
             findings = findings::of(&survey);
+
+            if let Some((_, nodes)) = &survey.leader {
+                match WorkerFindings::examine(&mut connection, nodes, None) {
+                    Ok(found) => workers = found,
+                    Err(error @ ClientError::Interrupted) => return Err(error.into()),
+                    Err(error) => findings.push(Finding::problem(
+                        format!("cannot examine the workers: {error}"),
+                        "zg status",
+                    )),
+                }
+            }
         }
         Err(failure) => findings.push(Finding::problem(failure.message, "zg cluster list")),
     }
-    findings.extend(machine::findings());
+    findings.extend(workers.findings());
     findings.sort_by_key(|finding| finding.severity);
 
     let to_json =
@@ -42,6 +57,7 @@ pub fn execute(context: &Context) -> CommandResult {
                 problems.to_string()
             };
             text(&findings)
+                + &workers.passed_text()
                 + &format!(
                     "examined {examined}: {count} problem{}\n",
                     if problems == 1 { "" } else { "s" }

@@ -1,11 +1,11 @@
 //! Asks each master, and dials each address that a node has announced. Everything has a time limit.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::thread;
 
 use client::{Cluster, Connection};
 use node::Clock;
+use node::dial::{Dialed, dial, host_and_port};
 use node::settings::Server;
 use wire::health::MasterHealth;
 use wire::query::GetHealth;
@@ -13,17 +13,6 @@ use wire::record::{NodeRecord, StatusRecord};
 use wire::{Duration, MasterAddress, WallTime};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-
-/// What became of a connection to an address.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Dialed {
-    Open,
-    /// The lookup of the host name did not end.
-    DnsSilent,
-    NameUnknown,
-    /// With the words of the system.
-    Closed(String),
-}
 
 pub struct MasterAnswer {
     pub health: MasterHealth,
@@ -91,9 +80,11 @@ impl Survey {
             .filter(|address| host_and_port(address).is_some())
             .cloned()
             .collect();
-        survey.addresses = each(over_tcp, |address| dial(address))
-            .into_iter()
-            .collect();
+        survey.addresses = each(over_tcp, |address| {
+            dial(host_and_port(address).unwrap_or_default())
+        })
+        .into_iter()
+        .collect();
 
         let leader = survey
             .masters
@@ -154,30 +145,4 @@ fn ask(cluster: &Cluster, master: &Server) -> Result<MasterAnswer, String> {
         ahead_us: health.wall.0.wrapping_sub(nearest.0) as i64,
         health,
     })
-}
-
-fn host_and_port(address: &str) -> Option<&str> {
-    address
-        .strip_prefix("tcp://")
-        .or(address.strip_prefix("plain://"))
-}
-
-fn dial(address: &str) -> Dialed {
-    let (name, (tx, rx)) = (
-        host_and_port(address).unwrap_or_default().to_owned(),
-        node::channel::unbounded(),
-    );
-    // A lookup cannot be interrupted, so its thread is left behind.
-    thread::spawn(move || drop(tx.send(name.to_socket_addrs())));
-    let Ok(found) = rx.recv_timeout(TIMEOUT) else {
-        return Dialed::DnsSilent;
-    };
-    let mut dialed = Dialed::NameUnknown;
-    for address in found.into_iter().flatten() {
-        match TcpStream::connect_timeout(&address, TIMEOUT) {
-            Ok(_) => return Dialed::Open,
-            Err(error) => dialed = Dialed::Closed(error.kind().to_string()),
-        }
-    }
-    dialed
 }

@@ -1,15 +1,17 @@
 //! `zg node info`.
 
 use clap::Args;
-use client::escape::printable;
+use client::escape::{printable, quoted};
 use client::quantity::{age_text, size_text};
 use client::shape;
-use serde_json::Value;
+use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};
 use terminal::output::{fields, local_time};
 use wire::Role;
+use wire::abilities::Ability;
 use wire::record::{InputCounts, NodeHealth, NodeRecord};
 use wire::resources::{WHOLE, thousandths_text};
+use wire::survey::Survey;
 
 use crate::ui::nodes::{select_node, served, state_word};
 
@@ -31,9 +33,11 @@ impl InfoCommand {
             .into_iter()
             .find(|inputs| inputs.node == node.node)
             .map(|inputs| inputs.counts);
+        let survey = connection.survey_of(node.node)?;
 
         let mut value = Value::from(shape::node(&node));
         value["inputs"] = inputs.as_ref().map_or(Value::Null, shape::inputs);
+        value["machine"] = survey.as_ref().map_or(Value::Null, survey_json);
         context.output.value("node", value, || {
             let mut rows = vec![
                 ("name", printable(node.full_name().as_bytes())),
@@ -52,6 +56,8 @@ impl InfoCommand {
                 rows.push(("serves", served(&node)));
                 rows.push(("sandbox", node.sandbox.word().to_owned()));
                 rows.extend(resource_rows(&node));
+                rows.extend(not_enforced_rows(&node, survey.as_ref()));
+                rows.extend(survey.iter().flat_map(survey_rows));
             }
             if matches!(node.role, Role::Master | Role::LoadBalancer) {
                 rows.push((
@@ -68,7 +74,7 @@ impl InfoCommand {
     }
 }
 
-/// What a worker offers, what its chunks hold and use, and what it cannot enforce.
+/// What a worker offers, and what its chunks hold and use.
 fn resource_rows(node: &NodeRecord) -> Vec<(&'static str, String)> {
     let offer = &node.offer;
     let NodeHealth { held, load, .. } = &node.health;
@@ -131,12 +137,81 @@ fn resource_rows(node: &NodeRecord) -> Vec<(&'static str, String)> {
     ];
 
     rows.retain(|(_, text)| !text.is_empty());
-    rows.extend(
-        shape::not_enforced(node)
-            .into_iter()
-            .map(|text| ("not enforced", text.to_owned())),
-    );
     rows
+}
+
+/// What a worker cannot enforce, unless one of its lacks explains it.
+fn not_enforced_rows(node: &NodeRecord, survey: Option<&Survey>) -> Vec<(&'static str, String)> {
+    let lacks = survey.map_or(&[][..], |survey| &survey.abilities.lacks);
+    shape::gaps(node)
+        .into_iter()
+        .filter(|(cause, _)| lacks.iter().all(|lack| lack.ability != *cause))
+        .map(|(_, text)| ("not enforced", text.to_owned()))
+        .collect()
+}
+
+/// What a worker has found out about its machine.
+fn survey_rows(survey: &Survey) -> Vec<(&'static str, String)> {
+    let abilities = &survey.abilities;
+    let mut rows = Vec::new();
+    for lack in &abilities.lacks {
+        let ability = lack.ability;
+        rows.push((
+            "lacks",
+            format!("{}: {}", ability.name(), ability.consequence()),
+        ));
+        rows.push(("  why", lack.why.clone()));
+        rows.push(("  cure", lack.cure.clone()));
+    }
+    for unreachable in &survey.unreachable {
+        rows.push((
+            "cannot reach",
+            format!("{}: {}", unreachable.address, unreachable.why),
+        ));
+    }
+
+    rows.push(("scratch", abilities.scratch.clone()));
+    if let Some(mount) = &abilities.mount {
+        let jobs = quoted(format!("{mount}/job"));
+        rows.push(("mount", format!("on its machine, as its user: ls {jobs}")));
+    }
+
+    // The worker has chosen these texts.
+    rows.into_iter()
+        .filter(|(_, text)| !text.is_empty())
+        .map(|(name, text)| (name, printable(text.as_bytes())))
+        .collect()
+}
+
+fn survey_json(survey: &Survey) -> Value {
+    let mut lacks = Vec::new();
+    for lack in &survey.abilities.lacks {
+        let ability = match lack.ability {
+            Ability::Sandbox => "sandbox",
+            Ability::Mount => "mount",
+            Ability::Overlay => "overlay",
+            Ability::ControlGroups => "control_groups",
+            Ability::LocalDisk => "local_disk",
+        };
+        lacks.push(json!({
+            "ability": ability,
+            "consequence": lack.ability.consequence(),
+            "why": lack.why,
+            "cure": lack.cure,
+        }));
+    }
+
+    let unreachable: Vec<Value> = survey
+        .unreachable
+        .iter()
+        .map(|it| json!({ "node": it.node.to_string(), "address": it.address, "why": it.why }))
+        .collect();
+    json!({
+        "lacks": lacks,
+        "unreachable": unreachable,
+        "scratch": survey.abilities.scratch,
+        "mount": survey.abilities.mount,
+    })
 }
 
 /// How the programs on a worker have read their inputs.

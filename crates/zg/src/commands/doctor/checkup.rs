@@ -1,0 +1,243 @@
+//! Runs a checkup on each of some workers, checks its results, and removes it.
+//!
+//! `wire::job::JobSpec::checkup` explains why it also starts on a busy worker.
+
+use std::collections::BTreeMap;
+use std::thread;
+
+use client::report::Failure;
+use client::selected::result_pages;
+use client::{ClientError, Connection, JobDraft, RemainsChoice, ResultSelector, reason};
+use wire::job::{CHECKUP_CREATED, CHECKUP_INPUT, JobSpec};
+use wire::record::{JobRecord, NodeRecord};
+use wire::{
+    Duration, EntryKind, ErrorCode, FileId, Instant, JobId, JobState, NodeId, OutputStream,
+};
+
+/// Time that one checkup gets from its submission to its end.
+const CHECKUP_TIMEOUT: Duration = Duration::from_secs(20);
+/// No further checkup is submitted after this time.
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long to wait for canceled checkups to end.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum number of checkups that run at the same time.
+const RUNNING_MAX: usize = 64;
+
+/// A worker to try.
+#[derive(Clone, Copy)]
+pub struct Candidate<'a> {
+    pub node: &'a NodeRecord,
+    /// False if the worker or the masters may be of 0.1.0. The job then needs a little free room.
+    pub knows_checkups: bool,
+}
+
+/// The outcome of a checkup. Each text gives the reason.
+pub enum Verdict {
+    Passed,
+    Failed(String),
+    NotTried(String),
+}
+
+struct Running<'a> {
+    candidate: Candidate<'a>,
+    job: JobId,
+    deadline: Instant,
+}
+
+/// The checkups of one command.
+struct Checkups<'a> {
+    connection: &'a mut Connection,
+    /// The line of the input. It is random, so that no worker has it in its cache.
+    line: String,
+    input: FileId,
+    /// The jobs that have not been removed yet.
+    jobs: Vec<JobId>,
+}
+
+/// Returns a verdict for each candidate. Fails if the cluster does not take the input or stops
+/// answering, and on Ctrl-C.
+pub fn run(
+    connection: &mut Connection,
+    candidates: &[Candidate<'_>],
+) -> Result<BTreeMap<NodeId, Verdict>, ClientError> {
+    let line = wire::hex(&NodeId::random().0);
+    let input = connection.put_reader(format!("{line}\n").as_bytes())?.file;
+    let mut checkups = Checkups {
+        connection,
+        line,
+        input,
+        jobs: Vec::new(),
+    };
+
+    checkups.connection.catch_signals();
+    let verdicts = checkups.run_all(candidates);
+    checkups.connection.ignore_signals();
+
+    // If this fails, the rest is deleted like any other job and file.
+    let _ = checkups.clean_up();
+    verdicts
+}
+
+impl Checkups<'_> {
+    fn run_all(
+        &mut self,
+        candidates: &[Candidate<'_>],
+    ) -> Result<BTreeMap<NodeId, Verdict>, ClientError> {
+        let clock = self.connection.clock();
+        let end = clock.now() + TOTAL_TIMEOUT;
+        let mut verdicts = BTreeMap::new();
+        let mut waiting = candidates.iter().copied();
+        let mut running = Vec::new();
+
+        while verdicts.len() < candidates.len() {
+            for candidate in waiting.by_ref().take(RUNNING_MAX - running.len()) {
+                let why = if clock.now() >= end {
+                    format!("the limit of {} s was reached", TOTAL_TIMEOUT.as_secs())
+                } else {
+                    match self.submit(candidate) {
+                        Ok(submitted) => {
+                            running.push(submitted);
+                            continue;
+                        }
+                        Err(ClientError::Refused { detail, .. }) => detail,
+                        Err(error) => return Err(error),
+                    }
+                };
+                verdicts.insert(candidate.node.node, Verdict::NotTried(why));
+            }
+
+            thread::sleep(POLL_INTERVAL);
+            for checkup in std::mem::take(&mut running) {
+                match self.verdict_of(&checkup)? {
+                    Some(verdict) => drop(verdicts.insert(checkup.candidate.node.node, verdict)),
+                    None => running.push(checkup),
+                }
+            }
+        }
+        Ok(verdicts)
+    }
+
+    fn submit<'a>(&mut self, candidate: Candidate<'a>) -> Result<Running<'a>, ClientError> {
+        let mut draft = JobDraft {
+            job: self.connection.new_job_id(None)?,
+            spec: JobSpec::checkup(&candidate.node.full_name()),
+            program: Vec::new(),
+            inputs: vec![self.input],
+        };
+        if !candidate.knows_checkups {
+            draft.spec.limits.cpus_milli = 100;
+        }
+
+        // An interrupted request may still create the job.
+        self.jobs.push(draft.job);
+        self.connection.submit(&draft)?;
+        Ok(Running {
+            candidate,
+            job: draft.job,
+            deadline: self.connection.clock().now() + CHECKUP_TIMEOUT,
+        })
+    }
+
+    /// `None` while the job has time left.
+    fn verdict_of(&mut self, checkup: &Running<'_>) -> Result<Option<Verdict>, ClientError> {
+        let is_late = self.connection.clock().now() >= checkup.deadline;
+        let job = self.connection.job_by_id(checkup.job)?;
+        if job.state == JobState::Finished {
+            return Ok(Some(match self.compare(&job) {
+                Ok(None) => Verdict::Passed,
+                Ok(Some(difference)) => Verdict::Failed(difference),
+                Err(failure) => {
+                    self.connection.check_signals()?;
+                    Verdict::Failed(format!("cannot fetch its results: {}", failure.message))
+                }
+            }));
+        }
+        if job.state.is_terminal() {
+            return Ok(Some(Verdict::Failed(self.failure_text(&job)?)));
+        }
+        if !is_late {
+            return Ok(None);
+        }
+
+        let mut why = format!("it has not ended after {} s", CHECKUP_TIMEOUT.as_secs());
+        if let Some(reason) = self.connection.wait_reason(&job)? {
+            why = format!("{why}: {}", reason.text);
+        }
+        self.connection.cancel(job.job, None)?;
+
+        let is_busy = !checkup.candidate.knows_checkups && job.counts.running == 0;
+        Ok(Some(if is_busy {
+            Verdict::NotTried(why)
+        } else {
+            Verdict::Failed(why)
+        }))
+    }
+
+    fn failure_text(&mut self, job: &JobRecord) -> Result<String, ClientError> {
+        let chunks = self.connection.chunks(job.job)?;
+        let Some(chunk) = chunks.first().filter(|chunk| chunk.result.is_some()) else {
+            return Ok(format!("it was {}", job.state));
+        };
+
+        let mut parts = vec![reason::cause_text(chunk)];
+        parts.extend(self.connection.last_lines(chunk, OutputStream::Error, 1));
+        Ok(parts.join(": "))
+    }
+
+    /// Fetches the results, and describes the first one that is missing or wrong.
+    fn compare(&mut self, job: &JobRecord) -> Result<Option<String>, Failure> {
+        let selector: ResultSelector = job.number.to_string().parse().expect("it is a number");
+        let mut pages = result_pages(job, &selector, RemainsChoice::Nothing)?;
+        let results = pages.next(self.connection)?.unwrap_or_default();
+
+        let expected = [
+            (
+                CHECKUP_INPUT,
+                "changed input",
+                format!("{} changed\n", self.line),
+            ),
+            (CHECKUP_CREATED, "created file", format!("{}\n", self.line)),
+        ];
+        for (path, what, content) in expected {
+            let Some(result) = results.iter().find(|it| it.path == path.as_bytes()) else {
+                return Ok(Some(format!("the {what} is missing from its results")));
+            };
+
+            let mut found = Vec::new();
+            if result.entry.kind == EntryKind::File && result.entry.length == content.len() as u64 {
+                self.connection.read_result(result, &mut found)?;
+            }
+            if found != content.as_bytes() {
+                return Ok(Some(format!("the {what} has the wrong content")));
+            }
+        }
+        Ok(None)
+    }
+
+    fn clean_up(&mut self) -> Result<(), ClientError> {
+        let deadline = self.connection.clock().now() + CLEANUP_TIMEOUT;
+        loop {
+            for job in std::mem::take(&mut self.jobs) {
+                match self.connection.job_by_id(job) {
+                    Ok(record) if record.state.is_terminal() => self.connection.forget_job(job)?,
+                    Ok(_) => {
+                        self.connection.cancel(job, None)?;
+                        self.jobs.push(job);
+                    }
+                    // Its submission was refused.
+                    Err(ClientError::Refused {
+                        code: ErrorCode::UnknownJob | ErrorCode::NotFound,
+                        ..
+                    }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+
+            if self.jobs.is_empty() || self.connection.clock().now() >= deadline {
+                return self.connection.delete_file(self.input).map(drop);
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Examines workers: reads what each has found out by itself, and runs a checkup on it.
+
+use std::collections::BTreeMap;
+
+use client::{ClientError, Connection};
+use wire::abilities::Lack;
+use wire::health::DiskState;
+use wire::record::NodeRecord;
+use wire::survey::Survey;
+use wire::{AccountId, Duration, NodeId, NodeState, Role};
+
+use super::checkup::{self, Candidate, Verdict};
+use super::findings::{Finding, Severity, names};
+use crate::ui::nodes::state_word;
+
+/// Time limit of each request.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Stands for the names of the workers in the text of a finding. A name cannot contain it.
+const WORKERS: &str = "<workers>";
+
+/// What was found on workers. Those with the same finding share one line.
+#[derive(Default)]
+pub struct WorkerFindings {
+    workers: BTreeMap<Finding, Vec<NodeRecord>>,
+    /// Number of workers on which the checkup has succeeded.
+    pub passed: usize,
+}
+
+impl WorkerFindings {
+    /// Examines all workers that are not lost, or `only` that one. `nodes` are all nodes.
+    pub fn examine(
+        connection: &mut Connection,
+        nodes: &[NodeRecord],
+        only: Option<NodeId>,
+    ) -> Result<Self, ClientError> {
+        connection.timeout = TIMEOUT;
+        connection.query_timeout = TIMEOUT;
+        let user = connection.own_account()?;
+        let surveys: BTreeMap<NodeId, Survey> = connection
+            .surveys(only)?
+            .into_iter()
+            .map(|found| (found.node, found.survey))
+            .collect();
+
+        let workers = nodes
+            .iter()
+            .filter(|node| node.role == Role::Worker && is_alive(node))
+            .filter(|node| only.is_none_or(|only| only == node.node));
+        let mut found = Self::default();
+        let mut candidates = Vec::new();
+        for node in workers {
+            // The worker of another account could otherwise tell this user which command to run.
+            let survey = surveys.get(&node.node).filter(|_| node.serves(user));
+            if let Some(survey) = survey {
+                found.add_survey(node, survey, nodes);
+            }
+
+            match obstacle(node, survey, nodes, user) {
+                Some(why) => found.add_verdict(node, &Verdict::NotTried(why)),
+                None => candidates.push(Candidate {
+                    node,
+                    knows_checkups: survey.is_some(),
+                }),
+            }
+        }
+
+        if !candidates.is_empty() {
+            found.run_checkups(connection, &candidates)?;
+        }
+        Ok(found)
+    }
+
+    fn run_checkups(
+        &mut self,
+        connection: &mut Connection,
+        candidates: &[Candidate<'_>],
+    ) -> Result<(), ClientError> {
+        let verdicts = checkup::run(connection, candidates);
+        for Candidate { node, .. } in candidates {
+            match &verdicts {
+                Ok(verdicts) => self.add_verdict(node, &verdicts[&node.node]),
+                Err(ClientError::Interrupted) => return Err(ClientError::Interrupted),
+                Err(error @ ClientError::Refused { .. }) => {
+                    self.add_verdict(node, &Verdict::NotTried(error.to_string()));
+                }
+                Err(error) => self.add_verdict(node, &Verdict::Failed(error.to_string())),
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the lacks of a worker, and the addresses of live nodes that it cannot reach.
+    pub fn add_survey(&mut self, worker: &NodeRecord, survey: &Survey, nodes: &[NodeRecord]) {
+        for lack in &survey.abilities.lacks {
+            self.add_lack(worker, lack);
+        }
+
+        for unreachable in &survey.unreachable {
+            let Some(node) = live_node(nodes, unreachable.node) else {
+                continue;
+            };
+            let what = format!(
+                "worker {WORKERS} cannot reach {} {} at {}: {}",
+                node.role,
+                node.full_name(),
+                unreachable.address,
+                unreachable.why
+            );
+            let next = format!(
+                "open the port in the firewall, or set address in the settings.toml of {}",
+                node.full_name()
+            );
+            self.add(worker, Finding::problem(what, next));
+        }
+    }
+
+    pub fn add_lack(&mut self, worker: &NodeRecord, lack: &Lack) {
+        let what = format!(
+            "worker {WORKERS} has no {}, so {} ({})",
+            lack.ability.name(),
+            lack.ability.consequence(),
+            lack.why
+        );
+        self.add(worker, Finding::advice(what, &lack.cure));
+    }
+
+    fn add_verdict(&mut self, worker: &NodeRecord, verdict: &Verdict) {
+        let finding = match verdict {
+            Verdict::Passed => return self.passed += 1,
+            Verdict::Failed(why) => Finding::problem(
+                format!("the test job failed on worker {WORKERS}: {why}"),
+                "zg node info NAME, and read the worker's log on its machine",
+            ),
+            Verdict::NotTried(why) => Finding::advice(
+                format!("no test job ran on worker {WORKERS}: {why}"),
+                "zg node info NAME",
+            ),
+        };
+        self.add(worker, finding);
+    }
+
+    fn add(&mut self, worker: &NodeRecord, finding: Finding) {
+        self.workers
+            .entry(finding)
+            .or_default()
+            .push(worker.clone());
+    }
+
+    pub fn has_problem(&self) -> bool {
+        self.workers
+            .keys()
+            .any(|it| it.severity == Severity::Problem)
+    }
+
+    /// The findings with the names of their workers, problems first.
+    pub fn findings(&self) -> Vec<Finding> {
+        self.workers
+            .iter()
+            .map(|(finding, workers)| Finding {
+                what: finding.what.replacen(WORKERS, &names(workers), 1),
+                ..finding.clone()
+            })
+            .collect()
+    }
+
+    /// The findings for people, and the number of workers that have passed.
+    pub fn text(&self) -> String {
+        super::text(&self.findings()) + &self.passed_text()
+    }
+
+    pub fn passed_text(&self) -> String {
+        match self.passed {
+            0 => String::new(),
+            1 => "a test job succeeded on 1 worker\n".into(),
+            count => format!("a test job succeeded on {count} workers\n"),
+        }
+    }
+}
+
+fn is_alive(node: &NodeRecord) -> bool {
+    node.state != NodeState::Lost && !node.has_left
+}
+
+fn live_node(nodes: &[NodeRecord], id: NodeId) -> Option<&NodeRecord> {
+    nodes.iter().find(|node| node.node == id && is_alive(node))
+}
+
+/// Why a job of `user` could not run on this worker now, if that is known.
+fn obstacle(
+    worker: &NodeRecord,
+    survey: Option<&Survey>,
+    nodes: &[NodeRecord],
+    user: AccountId,
+) -> Option<String> {
+    if !worker.serves(user) {
+        return Some("it serves another account, which can run zg doctor".into());
+    }
+    if worker.health.disk != DiskState::Ok {
+        return Some(format!("its disk is {}", worker.health.disk.word()));
+    }
+    if worker.state != NodeState::Up || worker.is_restarting {
+        return Some(format!("it is {}", state_word(worker)));
+    }
+
+    let unreachable = survey.map_or(&[][..], |survey| &survey.unreachable);
+    for role in [Role::LoadBalancer, Role::Storage] {
+        let is_usable = nodes
+            .iter()
+            .filter(|node| node.role == role && is_alive(node))
+            .any(|node| unreachable.iter().all(|it| it.node != node.node));
+        if !is_usable {
+            return Some(format!("it reaches no {role}"));
+        }
+    }
+    None
+}
