@@ -62,6 +62,9 @@ def check_units(root, inside):
         "zg join worker.invitation --service --label 'site=north'"
     )
     assert root.ok("zg run --require site=north -- echo hello") == "hello\n"
+    assert "a test job succeeded on 1 worker" in root.ok("zg doctor")
+    # Debian 12 has no AppArmor 4.
+    root.ok("test ! -e /etc/apparmor.d/ziggurat")
     root.fails("zg join worker.invitation --service --dir /srv/other", "is not for /srv/other")
 
     # The server sees the machine read-only, except for its directory.
@@ -96,17 +99,29 @@ def check_units(root, inside):
         == "0\n78\n"
     )
 
-    root.ok(
-        "useradd --create-home --uid 1000 ann; install --owner=ann worker.invitation /home/ann; "
-        "loginctl enable-linger ann"
-    )
+    root.ok("useradd --create-home --uid 1000 ann; install --owner=ann worker.invitation /home/ann")
+    # Without polkit, only root can turn lingering on.
+    root.ok("systemctl start user@1000")
     variables = {"HOME": "/home/ann", "PATH": "/usr/bin", "XDG_RUNTIME_DIR": "/run/user/1000"}
     ann = root.machine.shell(
         "ann", prefix=[*inside, "--setuid=1000", "--setgid=1000"], USER="ann", **variables
     )
     until("her systemd runs", lambda: ann.run("systemctl --user show-environment").code == 0)
-    ann.ok("zg join ~/worker.invitation --service --name hers")
-    until("her worker is up", lambda: len(root.nodes("worker")) == 2)
+    join = "zg join ~/worker.invitation --service --name hers"
+    assert "loginctl enable-linger 1000" in ann.ok(f"{join} 2>&1")
+    assert len(root.nodes("worker")) == 2
+    root.ok("loginctl enable-linger ann")
+
+    # A unit of 0.1.0 has no host in its name, and is replaced.
+    unit = f"ziggurat-worker-{ann.ok('uname -n').strip().split('.')[0]}"
+    ann.ok(
+        f"systemctl --user disable --now {unit}; cd ~/.config/systemd/user; "
+        f"mv {unit}.service ziggurat-worker.service; systemctl --user enable --now ziggurat-worker"
+    )
+    ann.ok(join)
+    assert ann.run("systemctl --user is-active ziggurat-worker").code != 0
+    assert ann.ok(f"systemctl --user is-active {unit}") == "active\n"
+
     assert root.ok("zg run --node hers -- id -u") == "1000\n"
 
 

@@ -140,6 +140,11 @@ impl WorkerOptions {
         arguments
     }
 
+    /// True if the worker is a guest. `has_settings` = a settings file was given.
+    pub fn is_guest(&self, has_settings: bool) -> bool {
+        self.guest || !self.no_guest && !has_settings && BatchJob::of_environment().is_some()
+    }
+
     fn load(&self, settings: &Path) -> Result<Config, ShellError> {
         let mut config = Config::load(settings)?;
         config.slots = self.cpus.or(config.slots);
@@ -212,9 +217,7 @@ fn check(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellErr
 fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError> {
     sandbox::check_kernel()?;
     let batch_job = BatchJob::of_environment();
-    let is_guest =
-        options.guest || !options.no_guest && common.settings.is_none() && batch_job.is_some();
-    if !is_guest {
+    if !options.is_guest(common.settings.is_some()) {
         if options.idle.is_some() {
             return Err(
                 "only a guest leaves when it is idle: add --guest, or leave out --idle".into(),

@@ -165,17 +165,11 @@ impl ServerStart {
             format!("--dir={}", self.dir.display()),
         ])?;
 
-        let clock = Clock::new();
         let mut connection = self.connect()?;
-        let deadline = clock.now() + READY_TIMEOUT;
-        while !self.is_ready(connection.as_mut(), |_| true) {
-            if self.signals.wait(Some(PROBE_INTERVAL)) || clock.now() > deadline {
-                return Err(
-                    Failure::new(ErrorCode::RoleFailed, "the server is not ready yet")
-                        .hint(service.log_hint()),
-                );
-            }
-        }
+        service.wait_until_up(
+            || self.is_ready(connection.as_mut(), |_| true),
+            || self.signals.wait(Some(PROBE_INTERVAL)),
+        )?;
         print(&self.ready_line());
         Ok(0)
     }

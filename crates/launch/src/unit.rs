@@ -1,14 +1,28 @@
 //! Installs a server or a single process as a systemd unit: a system unit for root, and a user unit
 //! for others.
+//!
+//! Several hosts may share a home, and with it the user units. So a user unit has its host in its
+//! name, and starts only there.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
+use client::escape::printable;
 use client::report::Failure;
+use node::Clock;
+use node::directory::host_name;
 use node::program::EXIT_CODE_REMOVED;
-use terminal::output::print;
+use terminal::output::{eprint, print};
 use wire::{ErrorCode, Role};
+
+use crate::ready::READY_TIMEOUT;
+
+/// Interval between checks that a new unit has not failed.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Number of restarts after which a new unit counts as failed.
+const RESTARTS_MAX: u64 = 3;
 
 /// Options that need no privileges, so they work in user units too. See systemd.exec(5).
 const RESTRICTIONS: &str = "\
@@ -50,7 +64,10 @@ pub struct SystemdUnit {
     /// The directory of the server or process.
     dir: PathBuf,
     is_user: bool,
-    path: PathBuf,
+    /// The name of this machine, without its domain.
+    host: String,
+    /// The directory of units.
+    units: PathBuf,
 }
 
 impl SystemdUnit {
@@ -74,18 +91,18 @@ impl SystemdUnit {
             kind,
             dir: dir.to_owned(),
             is_user,
-            path: units.join(format!("ziggurat-{kind}.service")),
+            host: host_name(),
+            units,
         };
         service
             .systemctl(&["show-environment"])
             .map_err(|failure| failure.hint("Leave out --service"))?;
 
-        if fs::read_to_string(&service.path)
-            .is_ok_and(|text| !text.lines().any(|line| line == service.heading()))
-        {
+        let path = service.path_of(&service.name());
+        if service.is_own(&path) == Some(false) {
             let message = format!(
                 "{} exists, but is not for {}",
-                service.path.display(),
+                path.display(),
                 dir.display()
             );
             return Err(Failure::new(ErrorCode::Exists, message).hint("Stop and delete it first"));
@@ -97,45 +114,164 @@ impl SystemdUnit {
     pub fn install(&self, arguments: &[String]) -> Result<(), Failure> {
         let program = std::env::current_exe()
             .map_err(|error| Failure::io(Path::new("/proc/self/exe"), &error))?;
-        let written =
-            fs::create_dir_all(self.path.parent().expect("it is in a directory of units"))
-                .and_then(|()| {
-                    fs::write(&self.path, self.text(&program.to_string_lossy(), arguments))
-                });
-        written.map_err(|error| Failure::unwritable(&self.path, &error))?;
         let name = self.name();
-        for arguments in [
-            &["daemon-reload"][..],
-            &["enable", &name],
-            &["restart", &name],
-        ] {
-            self.systemctl(arguments)?;
-        }
-        print(&format!(
-            "installed and started {}. {}",
-            self.path.display(),
-            self.log_hint()
-        ));
+        let path = self.path_of(&name);
+        let text = self.text(&program.to_string_lossy(), arguments);
+        fs::create_dir_all(&self.units)
+            .and_then(|()| fs::write(&path, text))
+            .map_err(|error| Failure::unwritable(&path, &error))?;
+
         if self.is_user {
-            print("to keep it running while you are logged out: loginctl enable-linger");
+            self.remove_predecessor()?;
+            enable_lingering();
+        }
+
+        self.systemctl(&["daemon-reload"])?;
+        self.systemctl(&["enable", &name])?;
+        self.systemctl(&["restart", &name])?;
+        Ok(())
+    }
+
+    /// Removes the user unit that 0.1.0 has written for the same directory, and keeps its overrides.
+    fn remove_predecessor(&self) -> Result<(), Failure> {
+        let name = format!("ziggurat-{}", self.kind);
+        let path = self.path_of(&name);
+        if self.is_own(&path) != Some(true) {
+            return Ok(());
+        }
+
+        self.systemctl(&["disable", "--now", &name])?;
+        fs::remove_file(&path).map_err(|error| Failure::unwritable(&path, &error))?;
+
+        let overrides = path.with_extension("service.d");
+        let moved = self.path_of(&self.name()).with_extension("service.d");
+        if overrides.exists() && !moved.exists() {
+            fs::rename(&overrides, &moved).map_err(|error| Failure::unwritable(&moved, &error))?;
         }
         Ok(())
     }
 
-    pub fn log_hint(&self) -> String {
+    /// Waits until the installed unit's nodes have registered, and then reports the success. Fails
+    /// with the end of its log if it keeps exiting, or takes too long.
+    ///
+    /// `pause` waits a moment, and returns true to give up.
+    pub fn wait_until_up(
+        &self,
+        mut is_up: impl FnMut() -> bool,
+        mut pause: impl FnMut() -> bool,
+    ) -> Result<(), Failure> {
+        let clock = Clock::new();
+        let deadline = clock.now() + READY_TIMEOUT;
+        let restarts_before = self.restarts();
+        let mut check_at = clock.now() + CHECK_INTERVAL;
+
+        while !is_up() {
+            if pause() || clock.now() > deadline {
+                return Err(self.failure("has not registered with the cluster yet"));
+            }
+            if clock.now() >= check_at {
+                let has_ended = matches!(&*self.property("ActiveState"), "failed" | "inactive");
+                if has_ended || self.restarts() >= restarts_before + RESTARTS_MAX {
+                    return Err(self.failure("does not start"));
+                }
+                check_at = clock.now() + CHECK_INTERVAL;
+            }
+        }
+
+        let path = self.path_of(&self.name());
+        print(&format!(
+            "installed and started {}. {}",
+            path.display(),
+            self.log_hint()
+        ));
+        Ok(())
+    }
+
+    /// A failure of the installed unit, with the last lines of its log.
+    fn failure(&self, what: &str) -> Failure {
+        let name = self.name();
+        let mut journal = Command::new("journalctl");
+        journal.args([
+            self.journal_option(),
+            &name,
+            "--lines=10",
+            "--output=cat",
+            "--quiet",
+        ]);
+
+        let mut hint = String::new();
+        for line in output_of(&mut journal).unwrap_or_default().lines() {
+            hint += &format!("{}\n  ", printable(line.as_bytes()));
+        }
+        let user = if self.is_user { " --user" } else { "" };
+        hint += &format!(
+            "{}. To stop it: systemctl{user} disable --now {name}",
+            self.log_hint()
+        );
+
+        Failure::new(
+            ErrorCode::RoleFailed,
+            format!("{name} is installed, but {what}"),
+        )
+        .hint(hint)
+    }
+
+    fn property(&self, property: &str) -> String {
+        self.systemctl(&["show", "--value", "--property", property, &self.name()])
+            .unwrap_or_default()
+    }
+
+    fn restarts(&self) -> u64 {
+        self.property("NRestarts").parse().unwrap_or(0)
+    }
+
+    fn log_hint(&self) -> String {
         format!(
             "For its log: journalctl {} {}",
-            if self.is_user {
-                "--user-unit"
-            } else {
-                "--unit"
-            },
+            self.journal_option(),
             self.name()
         )
     }
 
+    fn journal_option(&self) -> &'static str {
+        if self.is_user {
+            "--user-unit"
+        } else {
+            "--unit"
+        }
+    }
+
     fn name(&self) -> String {
-        format!("ziggurat-{}", self.kind)
+        if self.is_user {
+            format!("ziggurat-{}-{}", self.kind, self.host_with("_"))
+        } else {
+            format!("ziggurat-{}", self.kind)
+        }
+    }
+
+    /// The host's name, with `other` in place of each character that a unit's name cannot have.
+    fn host_with(&self, other: &str) -> String {
+        self.host
+            .replace(|it: char| !it.is_ascii_alphanumeric() && it != '-', other)
+    }
+
+    fn path_of(&self, name: &str) -> PathBuf {
+        self.units.join(format!("{name}.service"))
+    }
+
+    /// Whether the unit at `path` is for the same directory. `None` if there is no such unit.
+    fn is_own(&self, path: &Path) -> Option<bool> {
+        let text = fs::read_to_string(path).ok()?;
+        Some(text.lines().any(|line| line == self.heading()))
+    }
+
+    /// The lines that keep a user unit from starting on other hosts.
+    fn conditions(&self) -> String {
+        if !self.is_user {
+            return String::new();
+        }
+        let host = self.host_with("?");
+        format!("ConditionHost=|{host}\nConditionHost=|{host}.*\n")
     }
 
     fn heading(&self) -> String {
@@ -161,7 +297,7 @@ Description=Ziggurat {}
 After=network-online.target
 Wants=network-online.target
 StartLimitIntervalSec=0
-
+{}
 [Service]
 ExecStart={}
 SyslogIdentifier={}
@@ -181,6 +317,7 @@ WantedBy={target}.target
 ",
             self.heading(),
             self.kind,
+            self.conditions(),
             words.join(" "),
             self.name(),
             self.confinement(Path::new(program)),
@@ -217,24 +354,50 @@ ReadWritePaths={dir}",
         )
     }
 
-    fn systemctl(&self, arguments: &[&str]) -> Result<(), Failure> {
+    /// Runs systemctl, and returns its output.
+    fn systemctl(&self, arguments: &[&str]) -> Result<String, Failure> {
         let mut command = Command::new("systemctl");
-        let output = command
+        command
             .args(self.is_user.then_some("--user"))
-            .args(arguments)
-            .stdin(Stdio::null())
-            .output();
-        let why = match output {
-            Ok(output) if output.status.success() => return Ok(()),
-            Ok(output) => String::from_utf8_lossy(&output.stderr)
-                .trim()
-                .replace('\n', " "),
-            Err(error) => error.to_string(),
-        };
-        Err(Failure::new(
-            ErrorCode::System,
-            format!("systemctl {} has failed: {why}", arguments.join(" ")),
-        ))
+            .args(arguments);
+        output_of(&mut command).map_err(|why| {
+            let message = format!("systemctl {} has failed: {why}", arguments.join(" "));
+            Failure::new(ErrorCode::System, message)
+        })
+    }
+}
+
+/// Keeps the units of this user running after a logout, or warns that they will stop.
+fn enable_lingering() {
+    let user = rustix::process::geteuid().as_raw().to_string();
+    let mut show = Command::new("loginctl");
+    show.args(["show-user", "--value", "--property=Linger", &user]);
+    if output_of(&mut show).is_ok_and(|linger| linger == "yes") {
+        return;
+    }
+
+    let mut enable = Command::new("loginctl");
+    enable.args(["--no-ask-password", "enable-linger", &user]);
+    if let Err(why) = output_of(&mut enable) {
+        eprint(&format!(
+            "warning: the unit stops when you log out, because lingering is refused: {why}\n  \
+             Ask an administrator to run: loginctl enable-linger {user}\n"
+        ));
+    }
+}
+
+/// Runs a command. Returns its output, or its error in one line.
+fn output_of(command: &mut Command) -> Result<String, String> {
+    let output = command
+        .stdin(Stdio::null())
+        .output()
+        .map_err(|error| error.to_string())?;
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    } else {
+        Err(String::from_utf8_lossy(&output.stderr)
+            .trim()
+            .replace('\n', " "))
     }
 }
 
@@ -261,7 +424,8 @@ mod tests {
             kind,
             dir: dir.into(),
             is_user,
-            path: PathBuf::new(),
+            host: "node-7".into(),
+            units: PathBuf::new(),
         };
         unit.text("/usr/bin/zg", &[])
             .lines()
@@ -291,6 +455,13 @@ mod tests {
         let lines = lines_of("server", "/home/ann/zg", true);
         assert!(lines.contains(&"NoNewPrivileges=yes".into()));
         assert!(!lines.iter().any(|line| line.starts_with("Protect")));
+    }
+
+    #[test]
+    fn only_a_user_unit_is_tied_to_its_host() {
+        let condition = "ConditionHost=|node-7".to_owned();
+        assert!(lines_of("worker", "/home/ann/zg", true).contains(&condition));
+        assert!(!lines_of("worker", "/srv/zg", false).contains(&condition));
     }
 
     #[test]

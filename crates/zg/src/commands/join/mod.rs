@@ -1,5 +1,7 @@
 //! `zg join`: adds this machine to a cluster, as whatever its invitation is for.
 
+mod newcomer;
+
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,6 +10,7 @@ use clap::Args;
 use client::escape::quoted;
 use client::report::Failure;
 use launch::layout;
+use launch::ready::PROBE_INTERVAL;
 use launch::unit::SystemdUnit;
 use node::Invitation;
 use node::invitation::{InvitationFile, JOIN_VARIABLE};
@@ -19,6 +22,7 @@ use worker::command_line::WorkerOptions;
 
 use super::server::init::node_name;
 use super::server::run::prepare_server;
+use newcomer::Newcomer;
 
 /// Add this machine to a cluster, and run its server or worker
 ///
@@ -58,12 +62,17 @@ impl JoinCommand {
             InvitationFile::Single(Invitation {
                 role: Role::Client, ..
             }) => Err(Failure::usage("this invitation is for a person").hint("Run: zg login FILE")),
-            InvitationFile::Single(invitation) if self.service => self.install(invitation),
-            InvitationFile::Single(invitation) => Err(self.become_role(invitation)),
+            InvitationFile::Single(invitation) if self.service => self.install(context, invitation),
+            InvitationFile::Single(invitation) => {
+                if is_worker && !self.worker.is_guest(false) {
+                    newcomer::examine_later(context, &self.place.dir_of(Role::Worker));
+                }
+                Err(self.become_role(invitation))
+            }
         }
     }
 
-    fn install(&self, invitation: Invitation) -> CommandResult {
+    fn install(&self, context: &Context, invitation: Invitation) -> CommandResult {
         let role = invitation.role;
         let dir = self.place.dir_of(invitation.role).0;
         let dir = std::path::absolute(&dir).map_err(|error| Failure::io(&dir, &error))?;
@@ -72,7 +81,10 @@ impl JoinCommand {
             dir: Some(dir),
             ..self.place.clone()
         };
+        let masters = invitation.masters.clone();
         let settings = place.settle(role, || Ok(InvitationFile::Single(invitation)))?;
+
+        let mut newcomer = Newcomer::new(place.dir_of(role), role, masters)?;
         service.install(
             &[
                 vec![role.word().into(), settings.display().to_string()],
@@ -80,6 +92,17 @@ impl JoinCommand {
             ]
             .concat(),
         )?;
+        service.wait_until_up(
+            || newcomer.is_up(),
+            || {
+                std::thread::sleep(PROBE_INTERVAL);
+                false
+            },
+        )?;
+
+        if role == Role::Worker {
+            return newcomer.examine(context);
+        }
         Ok(0)
     }
 
