@@ -5,7 +5,9 @@ use std::net::UdpSocket;
 use std::process::Command;
 use std::thread;
 
-use crate::support::{Dev, Operator, Process, SmallDisk, ZG, run, shell, signal, until, worker_of};
+use crate::support::{
+    Dev, Operator, Process, SmallDisk, ZG, run, shell, signal, until, with_own_scratch, worker_of,
+};
 
 /// Waits until the doctor has found a problem, and has said all of these words.
 fn expect_named(mut doctor: impl FnMut() -> Command, words: &[&str]) {
@@ -311,6 +313,11 @@ fn nodes_with_a_full_disk_start_serve_reads_and_are_named() {
     };
     let mut small = [start("c", "server"), start("w", "worker")];
     me.expect_up(10);
+    small[1].stop();
+    let path = disk.path("w/settings.toml");
+    let settings = fs::read_to_string(&path).expect("the worker has settings");
+    fs::write(path, with_own_scratch(&settings)).expect("written");
+    small[1] = start("w", "worker");
     me.says("run -- echo before");
     small.iter_mut().for_each(Process::stop);
 

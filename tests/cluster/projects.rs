@@ -194,7 +194,7 @@ fn the_output_of_python_is_not_held_back() {
 }
 
 #[test]
-fn without_a_sandbox_the_worker_needs_its_own_software() {
+fn without_a_sandbox_the_worker_needs_the_same_software() {
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let tool = "chmod 755 ..; mkdir -p tool/bin; printf '#!/bin/sh\\necho hi\\n' > tool/bin/say; chmod +x tool/bin/say";
     let said = in_folder(
@@ -202,15 +202,16 @@ fn without_a_sandbox_the_worker_needs_its_own_software() {
         "bare",
         &format!("{tool}; zg run --no-sandbox --software tool -- say 2>&1"),
     );
-    assert!(
-        said.contains("hi\n") && said.contains("the worker's own /tmp/"),
-        "{said}"
+    assert!(said.ends_with("hi\n"), "{said}");
+
+    let submit = "zg -q submit --hold --no-sandbox --software ../bare/tool -- say";
+    in_folder(
+        &dev,
+        "other",
+        &format!("{submit}; echo >> ../bare/tool/bin/say; zg job release last"),
     );
-    let submit =
-        "zg -q submit --hold --no-sandbox --software tool -- say; rm -r tool; zg job release last";
-    in_folder(&dev, "bare", submit);
     dev.zg(&["job", "wait", "last"])
-        .expect_error(1, &["bare/tool is not on this worker"]);
+        .expect_error(1, &["does not have your", "bare/tool/bin/say"]);
 }
 
 #[test]

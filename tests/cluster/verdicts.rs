@@ -7,7 +7,9 @@ use std::os::unix::fs::symlink;
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::support::{Dev, Mark, SmallDisk, descendants, short_folder, try_signal};
+use crate::support::{
+    Dev, Mark, SmallDisk, descendants, short_folder, try_signal, with_own_scratch,
+};
 
 #[test]
 fn a_chunk_whose_files_cannot_all_be_kept_fails_and_keeps_the_rest() {
@@ -332,7 +334,10 @@ fn with_small_worker(disk: &SmallDisk, arguments: &[&str]) -> Dev {
     }
     node::remove::remove_tree(&before).expect("removed");
     symlink(disk.path("w"), before).expect("linked");
-    Dev::start_in(folder, 1, &arguments)
+
+    let dev = Dev::start_in(folder, 1, &arguments);
+    dev.configure(&["worker1"], with_own_scratch);
+    dev
 }
 
 /// Reads `files` of 20 MiB and one file of `large` MiB, while another job holds a few bytes.

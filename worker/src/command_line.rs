@@ -1,9 +1,9 @@
 //! The command line of `zg-worker` and `zg worker`.
 //!
 //! The worker starts its own executable again for its helper processes: `zg-worker slot` runs
-//! programs in one slot, `zg-worker watch` is the watchdog of the mount, `zg-worker container`
-//! stands in for a container that runs in a Docker Engine, and `zg-worker transfer` is the program
-//! of transfers.
+//! programs in one slot, `zg-worker watch` is the watchdog of the mount, `zg-worker mount` and
+//! `zg-worker try-overlay` mount in namespaces, `zg-worker container` stands in for a container that
+//! runs in a Docker Engine, and `zg-worker transfer` is the program of transfers.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -19,8 +19,9 @@ use wire::Role;
 
 use crate::config::GuestSettings;
 use crate::guest::{self, BatchJob, GuestDir};
+use crate::mount::mount_and_send;
 use crate::shell::ShellError;
-use crate::{Config, shell};
+use crate::{Config, shell, subprocess};
 
 /// Default of `--idle`.
 const IDLE_MAX: Duration = Duration::from_secs(300);
@@ -185,6 +186,12 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
             crate::watch::run(Path::new(mount), &source.to_string_lossy());
             ExitCode::SUCCESS
         }
+        [word, path, source] if word == "mount" && source.to_str().is_some() => {
+            subprocess::finish(mount_and_send(Path::new(path), &source.to_string_lossy()))
+        }
+        [word, directory] if word == "try-overlay" => {
+            subprocess::finish(sandbox::overlay::try_in(Path::new(directory)))
+        }
         [word, what, socket, name] if word == "container" && name.to_str().is_some() => {
             contain(what, Path::new(socket), &name.to_string_lossy())
         }
@@ -223,11 +230,13 @@ fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError
                 "only a guest leaves when it is idle: add --guest, or leave out --idle".into(),
             );
         }
-        return shell::run(&options.load(&common.settings(Role::Worker)?)?);
+        let mut config = options.load(&common.settings(Role::Worker)?)?;
+        guest::fit_size(&mut config, batch_job.as_ref());
+        return shell::run(&config);
     }
 
     // The directory is removed when this function returns.
-    let (dir, settings, allocation) = match &common.settings {
+    let (_dir, settings, allocation) = match &common.settings {
         Some(settings) => (None, settings.clone(), None),
         None => {
             let invitation =
@@ -250,12 +259,12 @@ fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError
     };
 
     let mut config = options.load(&settings)?;
-    config.mount_dir = config.mount_dir.or_else(|| dir.as_ref()?.mount_dir());
     config.guest = Some(GuestSettings {
         idle_max: options.idle.map_or(Some(IDLE_MAX), |idle| idle.0),
         allocation,
     });
-    guest::fit(&mut config, batch_job.as_ref())?;
+    guest::fit_size(&mut config, batch_job.as_ref());
+    guest::fit_end(&mut config, batch_job.as_ref())?;
     shell::run(&config)
 }
 

@@ -20,8 +20,11 @@ use wire::owner::{USER_ID_COUNT, USER_ID_FIRST};
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Data directory: identity, slots, and cached input files.
+    /// Data directory: its identity, and usually its cache and slots.
     pub dir: PathBuf,
+    /// Directory below which it keeps its cache and slots. Default: the first on a local disk of
+    /// `dir`, `$TMPDIR`, `/var/tmp` and `/tmp`, or else one in memory.
+    pub scratch_dir: Option<PathBuf>,
     /// Uuid for a new directory. Default: a random one.
     #[serde(default, deserialize_with = "node::settings::optional_node")]
     #[schemars(with = "Option<String>")]
@@ -47,9 +50,11 @@ pub struct Config {
     /// The numbers of the CPUs that programs may use. Default: all that the worker may use.
     #[serde(default)]
     pub cpus: Vec<u32>,
-    /// Number of CPUs that it offers; also `--cpus`. Default: the number of `cpus`.
+    /// Number of CPUs that it offers; also `--cpus`. Default: those of its batch job, or the number
+    /// of `cpus`.
     pub slots: Option<u32>,
-    /// Bytes that it offers; also `--mem`. Default: all memory of the machine.
+    /// Bytes that it offers; also `--mem`. Default: all memory of its batch job, its control group
+    /// or its machine.
     pub memory: Option<u64>,
     /// Bytes that a chunk without `--mem` counts as when it is placed.
     #[serde(default = "default_memory")]
@@ -125,7 +130,7 @@ pub struct Config {
     /// Data directories of storage nodes on this machine, whose files are read in place.
     #[serde(default)]
     pub storage_dirs: Vec<PathBuf>,
-    /// Where inputs are mounted. Default: `/run/ziggurat` for root, else in `$XDG_RUNTIME_DIR`.
+    /// Where a worker that is root mounts inputs. Default: `/run/ziggurat`.
     pub mount_dir: Option<PathBuf>,
     /// A program's read of an input fails after this long without data, and its chunk runs again.
     #[serde(
@@ -243,6 +248,7 @@ impl Config {
         let optional = [
             &mut config.certificates_dir,
             &mut config.mount_dir,
+            &mut config.scratch_dir,
             &mut config.docker_socket,
         ]
         .into_iter()

@@ -169,11 +169,13 @@ pub(crate) fn name(job: Option<&BatchJob>) -> String {
     format!("{}-{id}", host_name())
 }
 
-/// Fills in the size and the end of a guest. What the settings or options give wins, but its end is
-/// never later.
-pub(crate) fn fit(config: &mut Config, job: Option<&BatchJob>) -> Result<(), String> {
+/// Fills in the size of a worker, be it a guest or not. What the settings or options give wins.
+pub(crate) fn fit_size(config: &mut Config, job: Option<&BatchJob>) {
     // Without a setting, the worker counts the CPUs that its affinity and its control groups allow.
-    config.slots = config.slots.or(job.and_then(|job| job.cpus));
+    if config.cpus.is_empty() {
+        config.slots = config.slots.or(job.and_then(|job| job.cpus));
+    }
+
     let limits = [
         job.and_then(|job| job.memory),
         own_memory_limit(),
@@ -181,10 +183,14 @@ pub(crate) fn fit(config: &mut Config, job: Option<&BatchJob>) -> Result<(), Str
     ];
     config.memory = config.memory.or(limits.into_iter().flatten().min());
 
-    let Some(job) = job else { return Ok(()) };
-    if !job.has_gpus {
+    if job.is_some_and(|job| !job.has_gpus) {
         config.gpus.get_or_insert_default();
     }
+}
+
+/// Fills in the end of a guest. The settings or options may give an earlier one.
+pub(crate) fn fit_end(config: &mut Config, job: Option<&BatchJob>) -> Result<(), String> {
+    let Some(job) = job else { return Ok(()) };
 
     let now = Clock.wall();
     let given = config
@@ -252,12 +258,6 @@ impl GuestDir {
 
     pub(crate) fn process_dir(&self) -> ProcessDir {
         ProcessDir(self.path.join("worker"))
-    }
-
-    /// Where an ordinary user mounts inputs. `$XDG_RUNTIME_DIR` of a batch job usually exists only
-    /// on the login node.
-    pub(crate) fn mount_dir(&self) -> Option<PathBuf> {
-        (!rustix::process::geteuid().is_root()).then(|| self.path.join("mount"))
     }
 }
 

@@ -10,6 +10,7 @@ pub mod guest;
 pub mod listing;
 pub mod mount;
 pub mod shell;
+mod subprocess;
 pub mod supply;
 pub mod watch;
 

@@ -13,9 +13,8 @@ use std::sync::{Arc, Mutex};
 use content::LocalIdentity;
 use node::metrics::{About, Exporter};
 use node::{Certificate, Clock, Endpoint, NodeIdentity, PeerClass, signal};
-use wire::{
-    Duration, FixedPart, Instant, JobId, MasterAddress, PeerId, Role, SandboxLevel, SessionReply,
-};
+use wire::abilities::Lack;
+use wire::{Duration, FixedPart, Instant, JobId, MasterAddress, PeerId, Role, SessionReply};
 
 use crate::config::Config;
 use crate::core::{Action, Event, JobDetails, Parcel, ServerAddress, Worker};
@@ -24,10 +23,13 @@ mod dialer;
 mod directory;
 mod disk;
 mod inputs;
+mod lacks;
 mod metrics;
 mod order_queue;
 mod outputs;
 mod runs;
+mod scope;
+mod scratch;
 mod start;
 mod storage;
 mod sweep;
@@ -40,6 +42,7 @@ use outputs::{OutputState, ReadRequest};
 use runs::RunState;
 use runs::chunk_run::ChunkRun;
 use runs::user::UserError;
+use scratch::Scratch;
 use storage::StorageList;
 use sweep::Sweeper;
 
@@ -72,8 +75,6 @@ fn slots_failed(error: io::Error) -> ShellError {
 pub fn run(config: &Config) -> Result<(), ShellError> {
     Directory::check_own(&config.dir)?;
     let identity = NodeIdentity::open(&config.dir, config.node)?;
-    let directory = Directory::open(&config.dir)
-        .map_err(|error| format!("data directory {}: {error}", config.dir.display()))?;
     let ourselves = LocalIdentity {
         node: identity.node,
         boot: identity.boot,
@@ -83,17 +84,20 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let endpoint = start::open_endpoint(config, &ourselves)?;
     let bell = endpoint.bell();
     let stop = signal::Stop::install(&bell);
+    let (scratch, directory) = start::open_directories(config, stop)?;
     let about = About {
         role: Role::Worker,
         name: config.name.clone(),
-        dir: config.dir.clone(),
+        dir: scratch.path.clone(),
     };
     let exporter = Exporter::start(config.metrics, about, bell.clone())?;
 
     let startup = Startup {
         config,
         ourselves,
+        scratch: &scratch,
         directory,
+        lacks: Vec::new(),
         storage: StorageList::of_settings(&config.storage),
         gate: Arc::new(Mutex::new(())),
         bell: bell.clone(),
@@ -101,7 +105,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let mut shell = Shell::open(startup, endpoint, stop)?;
 
     let mut membership = Ok(());
-    let mut probe = node::disk::StallProbe::start(&config.dir).map_err(cannot_start_threads)?;
+    let mut probe = node::disk::StallProbe::start(&scratch.path).map_err(cannot_start_threads)?;
     let mut dialer = dialer::Dialer::start().map_err(cannot_start_threads)?;
     while !stop.requested() && !shell.core.is_over() && membership.is_ok() {
         shell.turn()?;
@@ -147,7 +151,10 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
 struct Startup<'a> {
     config: &'a Config,
     ourselves: LocalIdentity,
+    scratch: &'a Scratch,
     directory: Directory,
+    /// The abilities whose trials have failed so far.
+    lacks: Vec<Lack>,
     storage: StorageList,
     /// Locked while a program file is written and while a process is started.
     gate: Arc<Mutex<()>>,
@@ -372,12 +379,8 @@ impl Shell {
             return self.pending.push_back(Pending::Event(event));
         }
 
-        let level = if job.spec.host.no_sandbox {
-            SandboxLevel::None
-        } else {
-            self.runs.level
-        };
-        self.inputs.stager.push(StageOrder::Job(job, level));
+        let isolation = self.runs.isolation_of(&job);
+        self.inputs.stager.push(StageOrder::Job(job, isolation));
     }
 
     fn settle(&mut self) -> Result<(), ShellError> {
@@ -449,6 +452,7 @@ impl Shell {
             Action::RemoveJob { job } => {
                 self.jobs.remove(&job);
                 self.runs.users.remove(&job);
+                self.discard_idle_copies(|copy| copy.job == job);
                 self.inputs.stage_failures.remove(&job);
                 self.release_inputs(job);
                 self.discard(&self.directory.job(job));

@@ -44,6 +44,27 @@ fn inputs_are_staged_once_and_other_jobs_do_not_wait_for_them() {
 }
 
 #[test]
+fn only_as_many_chunks_run_as_copies_of_their_inputs_fit_the_disk() {
+    let mut worker = a_worker().slots(4).with_one_load_balancer().build();
+    worker.spec.inputs.files = vec![an_input("a")];
+    worker.assign(1, job(J1), 0, 3);
+
+    let measured = Event::CopiesMeasured {
+        job: job(J1),
+        size: 40,
+        room: 100,
+    };
+    assert_eq!(worker.step(measured), [""; 0]);
+    assert_eq!(
+        worker.step(Event::Staged { job: job(J1) }),
+        ["start j1.0 attempt 1 in 0", "start j1.1 attempt 1 in 1"]
+    );
+
+    let done = worker.ends(job(J1), 0, RunEnd::Code(0));
+    assert!(done.contains(&"start j1.2 attempt 1 in 0".into()), "{done:?}");
+}
+
+#[test]
 fn missing_inputs_fail_the_queued_chunks_and_are_fetched_again_for_the_next() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.spec.inputs.files = vec![an_input("a")];

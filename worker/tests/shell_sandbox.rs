@@ -90,6 +90,7 @@ impl Sandboxed {
             is_foreign,
             hidden: vec![path(&dir.path("keys"))],
             group: Vec::new(),
+            namespaces: None,
         };
         let mut slot =
             SlotLink::spawn(&executable, settings).expect("the worker's executable is there");

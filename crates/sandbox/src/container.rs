@@ -28,7 +28,7 @@ const OPTIONS: &CStr = c"lowerdir=lower:points,upperdir=upper,workdir=work";
 /// crash. Older kernels do not support it.
 const VOLATILE_OPTIONS: &CStr = c"lowerdir=lower:points,upperdir=upper,workdir=work,volatile";
 
-/// Left by the overlay of the previous run; see `Sandbox::clear_overlay_mark`.
+/// Left by the overlay of the previous run; see `Overlay::clear_mark`.
 const INPUTS_MARK: [&CStr; 2] = [
     c"../overlay/work/incompat/volatile/dirty",
     c"../overlay/work/incompat/volatile",

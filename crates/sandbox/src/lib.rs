@@ -17,8 +17,10 @@
 //! creating one per run would reduce the run rate by 25 to 35 %.
 
 mod c_text;
+mod child;
 mod clock;
 mod container;
+mod copier;
 mod credentials;
 pub mod directory_state;
 mod foreign;
@@ -31,7 +33,9 @@ mod ipc;
 mod lease;
 mod link;
 mod mount_point;
+pub mod namespace;
 pub mod outcome;
+pub mod overlay;
 mod pack;
 mod path;
 pub mod process;
@@ -40,10 +44,13 @@ mod protocol;
 mod root;
 mod sandbox;
 mod setup;
+mod shared_inputs;
 mod spawn;
+mod stamp;
 mod streams;
 mod wall;
 
+pub use copier::CopyOrder;
 pub use credentials::Credentials;
 pub use credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME};
 pub use group::TASKS_MAX;
@@ -59,4 +66,6 @@ pub use protocol::{
 };
 pub use sandbox::USER_FILES;
 pub use setup::{UnsupportedKernel, check_kernel};
+pub use shared_inputs::SharedInputs;
+pub use stamp::STAMPS;
 pub use wall::denied_calls;

@@ -96,6 +96,8 @@ pub struct SlotLink {
     group: Option<Group>,
     memory: Option<Memory>,
     is_ready: bool,
+    /// Why the process could not get ready, if it has said so.
+    failure: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,6 +149,7 @@ impl SlotLink {
             group,
             memory,
             is_ready: false,
+            failure: None,
         };
         link.send(&SlotCommand::Open(settings))
             .map_err(io::Error::other)?;
@@ -172,6 +175,13 @@ impl SlotLink {
         }
         self.wait_while_dying()?;
         Ok(self.is_ready && self.state != LinkState::Reaped)
+    }
+
+    /// Why the process has ended before it was ready.
+    pub fn failure(&self) -> &str {
+        self.failure
+            .as_deref()
+            .unwrap_or("the slot process has died")
     }
 
     /// Returns true if a run would start immediately.
@@ -281,6 +291,10 @@ impl SlotLink {
             match &report {
                 SlotReport::Ready => {
                     self.is_ready = true;
+                    return self.try_recv();
+                }
+                SlotReport::Failed { error, .. } if !self.is_ready => {
+                    self.failure = Some(error.message.clone());
                     return self.try_recv();
                 }
                 SlotReport::Started { .. }

@@ -10,23 +10,22 @@ mod copy;
 mod find;
 mod leftover;
 mod manifest;
+mod unchanged;
 
 use std::ffi::CString;
 use std::fs::File;
 use std::io;
 use std::mem::MaybeUninit;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::os::fd::{AsRawFd, OwnedFd};
 
 use libc::pid_t;
-use rustix::process::{
-    DumpableBehavior, Signal, geteuid, set_dumpable_behavior, set_parent_process_death_signal,
-};
-use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities, set_no_new_privs};
+use rustix::process::Signal;
 
 use crate::c_text::CText;
+use crate::child;
 use crate::credentials::Credentials;
 use crate::group::GroupExit;
+use crate::shared_inputs::SharedInputs;
 pub use manifest::{OUTPUTS_MAX, PackManifest, PackedFile};
 
 /// Asks the packer to stop reading and to name the rest as left out. It is not SIGTERM, which a
@@ -79,9 +78,9 @@ pub struct PackOrder {
     /// The patterns of `--output`.
     #[bilrost(tag(6), encoding(unpacked<CText>))]
     pub patterns: Vec<CString>,
-    /// Names of the links to inputs that the worker has put into the working directory.
-    #[bilrost(tag(7), encoding(unpacked<CText>))]
-    pub input_links: Vec<CString>,
+    /// True if the working directory began with copies of the inputs. See `copier.rs`.
+    #[bilrost(7)]
+    pub has_copies: bool,
     /// Limit for the stored bytes of all files together.
     #[bilrost(8)]
     pub size_max: u64,
@@ -100,6 +99,12 @@ pub struct PackOrder {
     /// The modification time that they got, in nanoseconds since 1970.
     #[bilrost(15)]
     pub objects_time_ns: u64,
+    /// See `StartProgram::view`.
+    #[bilrost(tag(16), encoding(CText))]
+    pub view: Option<CString>,
+    /// The run fails if one of these has changed.
+    #[bilrost(17)]
+    pub shared_inputs: Vec<SharedInputs>,
 }
 
 /// What the slot process opens for the packer. No program can change any of these paths.
@@ -111,6 +116,10 @@ pub(crate) struct PackFiles {
     pub(crate) container: Option<OwnedFd>,
     /// See `PackOrder::inputs`.
     pub(crate) inputs: Option<OwnedFd>,
+    /// See `StartProgram::view`.
+    pub(crate) view: Option<OwnedFd>,
+    /// The stamps of the copies, if the run has some.
+    pub(crate) stamps: Option<File>,
     /// True if this process sees the files as the program did.
     pub(crate) is_in_sandbox: bool,
 }
@@ -123,80 +132,20 @@ pub(crate) fn start(
     files: PackFiles,
     exit: Option<&GroupExit>,
 ) -> io::Result<pid_t> {
-    // SAFETY: the only other thread of a slot process copies streams. The child takes none of its
-    // locks, and the C library keeps the allocator usable after a fork.
-    let pid = unsafe { libc::fork() };
-    if pid != 0 {
-        return if pid < 0 {
-            Err(io::Error::last_os_error())
-        } else {
-            Ok(pid)
-        };
-    }
-
-    let packed = catch_unwind(AssertUnwindSafe(|| {
+    child::fork(|| {
         if let Some(exit) = exit {
             exit.leave();
         }
-        confine(order.user.as_ref(), &files)?;
-        copy::pack(order, files)
-    }));
-    // SAFETY: `_exit` runs no code that belongs to the parent.
-    unsafe { libc::_exit(i32::from(!matches!(packed, Ok(Ok(()))))) }
-}
 
-/// Gives up everything that the run's program did not have.
-fn confine(user: Option<&Credentials>, files: &PackFiles) -> io::Result<()> {
-    let mut needed = vec![files.pack.as_raw_fd(), files.slot.as_raw_fd()];
-    needed.extend(
-        files
-            .container
-            .iter()
-            .chain(&files.inputs)
-            .map(AsRawFd::as_raw_fd),
-    );
-    close_all_but(needed)?;
-
-    if let Some(user) = user {
-        user.assume_for_good()?;
-    }
-    // Only operators' programs run as root. They can write any file, so their packer has to be able
-    // to read it.
-    let kept = if geteuid().is_root() {
-        CapabilitySet::DAC_OVERRIDE
-    } else {
-        CapabilitySet::empty()
-    };
-    set_capabilities(
-        None,
-        CapabilitySets {
-            effective: kept,
-            permitted: kept,
-            inheritable: CapabilitySet::empty(),
-        },
-    )?;
-
-    set_no_new_privs(true)?;
-    // A change of the user resets both of these, so they come last.
-    set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
-    Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
-}
-
-/// Closes all descriptors except these, and except standard input and output, which are
-/// `/dev/null`.
-fn close_all_but(mut needed: Vec<RawFd>) -> io::Result<()> {
-    rustix::stdio::dup2_stderr(rustix::stdio::stdout())?;
-    needed.sort_unstable();
-    let mut first = 3;
-    for end in needed.into_iter().chain([RawFd::MAX]) {
-        // SAFETY: this process ends with `_exit`, so the owners of these descriptors never use them
-        // again.
-        if first < end && unsafe { libc::syscall(libc::SYS_close_range, first, end - 1, 0) } < 0 {
-            return Err(io::Error::last_os_error());
+        let mut needed = vec![files.pack.as_raw_fd(), files.slot.as_raw_fd()];
+        for file in [&files.container, &files.inputs, &files.view] {
+            needed.extend(file.as_ref().map(AsRawFd::as_raw_fd));
         }
-        first = end.saturating_add(1);
-    }
-    Ok(())
+        needed.extend(files.stamps.as_ref().map(AsRawFd::as_raw_fd));
+        child::confine(order.user.as_ref(), needed)?;
+
+        copy::pack(order, files)
+    })
 }
 
 /// Fails once the packer has received [`STOP`]. Like all signals in a slot process, it is blocked

@@ -10,6 +10,7 @@
 //! meanwhile. If its run is to end while storage is away, the worker fails that read
 //! (`worker/src/mount/waiting.rs`), as it does for running programs.
 
+mod copying;
 mod end;
 mod start;
 
@@ -32,6 +33,7 @@ use rustix::thread::{CpuSet, sched_getaffinity};
 use wire::SandboxLevel;
 
 use crate::clock::now;
+use crate::copier::Copier;
 use crate::grace::{self, Grace};
 use crate::group::{CpuTime, Group, GroupExit, Memory, OomScore};
 use crate::host_file::ErrorFile;
@@ -40,7 +42,7 @@ use crate::outcome::{RunEnd, Usage};
 use crate::pack::{self, PackOrder, PackScope};
 use crate::process_tree::{self as tree, ProcessTree};
 use crate::protocol::{
-    Malformed, RUNS_MAX, SlotCommand, SlotReport, StartProgram, first_frame, frame_size,
+    Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, StartProgram, first_frame, frame_size,
 };
 use crate::sandbox::{Entered, Sandbox};
 use crate::setup::{READ_SIZE, Terminations, all_signals_but, prepare, receive_settings, wait_for};
@@ -125,7 +127,8 @@ fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
     let cpu_time = group.as_ref().and_then(Group::cpu_time);
     let exit = group.as_ref().map(Group::exit);
 
-    let sandbox = match Sandbox::enter(&settings)? {
+    let entered = Sandbox::enter(&settings).inspect_err(|error| report_failure(&link, error))?;
+    let sandbox = match entered {
         Entered::Outside(child) => {
             // The worker must notice when the child closes its end.
             drop(link);
@@ -143,7 +146,17 @@ fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
     slot.report(&SlotReport::Ready);
     let served = slot.flush().and_then(|_| slot.serve());
     slot.kill_all();
+    slot.sandbox.close();
     served.map(|()| 0)
+}
+
+/// Reports why this process cannot get ready.
+fn report_failure(mut link: &UnixStream, error: &io::Error) {
+    let error = StartError::of_slot(error);
+    let mut frame = Vec::new();
+    SlotReport::Failed { run: 0, error }.append_to(&mut frame);
+    // The worker may have closed the link.
+    let _ = link.write_all(&frame);
 }
 
 /// The current run and the measured usage of its processes.
@@ -160,6 +173,8 @@ struct RunningProgram {
     end: Option<RunEnd>,
     /// Set once the processes of the run have received SIGTERM.
     grace: Option<Grace>,
+    /// Set while `main` is the copier, with the program that follows it.
+    copying: Option<(Copier, StartProgram)>,
 }
 
 /// A packer that is at work.
@@ -173,6 +188,21 @@ struct RunningPacker {
 }
 
 impl RunningProgram {
+    fn new(run: u64, main: pid_t, started: Instant) -> Self {
+        Self {
+            run,
+            main,
+            started,
+            usage: Usage::default(),
+            memory_max: None,
+            is_out_of_memory: false,
+            sweeper: Vec::new(),
+            end: None,
+            grace: None,
+            copying: None,
+        }
+    }
+
     /// Records the end of the main process.
     fn set_end(&mut self, end: RunEnd) {
         let duration = self.started.elapsed().as_micros();
@@ -221,6 +251,8 @@ struct SlotProcess {
     /// The running session commands, with their run and session numbers.
     joined: BTreeMap<pid_t, (u64, u64)>,
     waiting: VecDeque<StartProgram>,
+    /// The waiting run whose inputs have been copied.
+    copied: Option<u64>,
     /// The sweeper command of the previous run, if it has not succeeded yet.
     unswept: Vec<CString>,
     /// Killed processes of earlier runs that have not ended yet. They do not count for later runs.
@@ -269,6 +301,7 @@ impl SlotProcess {
             packer: None,
             joined: BTreeMap::new(),
             waiting: VecDeque::new(),
+            copied: None,
             unswept: Vec::new(),
             strays: ProcessTree::new(),
         })
@@ -449,6 +482,9 @@ impl SlotProcess {
                     }
                     let grace = Grace::begin(&self.processes_of_run());
                     self.running.as_mut().expect("checked above").grace = Some(grace);
+                    if !self.has_program() {
+                        self.kill_all();
+                    }
                 }
                 self.drop_waiting(run, Signal::TERM);
             }
@@ -476,7 +512,12 @@ impl SlotProcess {
                 if self.has_run(run) {
                     self.lease.set(Some(lease_end));
                 }
-                for start in self.waiting.iter_mut().filter(|start| start.run == run) {
+                let copying = self.running.as_mut().and_then(|it| it.copying.as_mut());
+                let starts = self
+                    .waiting
+                    .iter_mut()
+                    .chain(copying.map(|(_, start)| start));
+                for start in starts.filter(|start| start.run == run) {
                     start.lease_end = Some(lease_end);
                 }
             }
@@ -573,6 +614,13 @@ impl SlotProcess {
         self.running
             .as_ref()
             .is_some_and(|running| running.run == run && running.end.is_none())
+            && self.has_program()
+    }
+
+    /// False while there is no run, or its inputs are being copied.
+    fn has_program(&self) -> bool {
+        let running = self.running.as_ref();
+        running.is_some_and(|running| running.copying.is_none())
     }
 
     /// True until the end of this run is reported.
@@ -602,7 +650,8 @@ impl SlotProcess {
         loop {
             match &self.running {
                 Some(running) if !self.is_over(running) => return,
-                Some(_) => self.finish(),
+                Some(_) if self.has_program() => self.finish(),
+                Some(_) => self.finish_copying(),
                 None => {
                     // Even opening its files may empty those of another attempt.
                     let next = self.waiting.front();
@@ -610,7 +659,11 @@ impl SlotProcess {
                         return;
                     }
                     let start = self.waiting.pop_front().expect("checked above");
-                    self.start(&start);
+                    if start.copy.is_some() && self.copied.take() != Some(start.run) {
+                        self.start_copying(start);
+                    } else {
+                        self.start(&start);
+                    }
                 }
             }
         }

@@ -11,6 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use libc::pid_t;
+use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 
 /// Maximum number of walks over a growing process tree. Each walk stops all processes that it
@@ -349,14 +350,20 @@ fn signal_one(pid: pid_t, parent: pid_t, signal: Signal) {
         let _ = kill_process(id, signal);
         return;
     }
-    let Ok(handle) = pidfd_open(id, PidfdFlags::empty()) else {
-        return;
-    };
+
     // The id may have been reused by another process since it was found. The handle refers to its
     // current owner, which is the right process if it still has the same parent, or became our
     // child because that parent died.
-    if stat_of(pid).is_some_and(|stat| stat.parent == parent || stat.parent == own_pid()) {
-        let _ = pidfd_send_signal(handle, signal);
+    let handle = pidfd_open(id, PidfdFlags::empty());
+    if !stat_of(pid).is_some_and(|stat| stat.parent == parent || stat.parent == own_pid()) {
+        return;
+    }
+
+    // Old kernels and some system call filters lack these two calls. The id would then have to be
+    // reused in the microseconds since the check.
+    let sent = handle.and_then(|handle| pidfd_send_signal(handle, signal));
+    if sent.is_err_and(|errno| errno != Errno::SRCH) {
+        let _ = kill_process(id, signal);
     }
 }
 

@@ -10,9 +10,12 @@ use std::path::Path;
 use wire::{Record, SandboxLevel, bytes_text, choice_record};
 
 use crate::c_text::CText;
+use crate::copier::CopyOrder;
 use crate::credentials::Credentials;
+use crate::namespace::NamespaceFiles;
 use crate::outcome::{RunEnd, Usage};
 use crate::pack::PackOrder;
+use crate::spawn::EXIT_CODE_NOT_STARTABLE;
 
 /// Maximum size of a frame in bytes. The kernel accepts at most 6 MiB of arguments and environment
 /// together.
@@ -48,6 +51,10 @@ pub struct SlotSettings {
     /// True if its programs belong to another account than the worker. See `foreign.rs`.
     #[bilrost(5)]
     pub is_foreign: bool,
+    /// The namespaces in which a worker that is not root has mounted the inputs. The sandbox is
+    /// made inside them.
+    #[bilrost(6)]
+    pub namespaces: Option<NamespaceFiles>,
 }
 
 /// The command to start a program. Paths are paths on the machine, unless a field says that the
@@ -152,6 +159,12 @@ pub struct StartProgram {
     /// From this time on the run is frozen, or is not started, in microseconds of `CLOCK_BOOTTIME`.
     #[bilrost(30)]
     pub lease_end: Option<u64>,
+    /// Copy `inputs` into the slot's working directory, instead of mounting an overlay.
+    #[bilrost(31)]
+    pub copy: Option<CopyOrder>,
+    /// Without a sandbox: the directory of the machine at which the overlay is mounted.
+    #[bilrost(tag(32), encoding(CText))]
+    pub view: Option<CString>,
 }
 
 /// A directory that programs see at an absolute path.
@@ -212,7 +225,7 @@ pub enum SlotCommand {
 }
 
 /// A report from a slot process to the worker: `Ready` first, then exactly one `Exited` or `Failed`
-/// for each run.
+/// for each run. A process that cannot get ready reports `Failed` instead, and exits.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum SlotReport {
     #[bilrost(tag(1), message)]
@@ -269,6 +282,17 @@ pub struct StartError {
     pub errno: i32,
     #[bilrost(3)]
     pub message: String,
+}
+
+impl StartError {
+    /// A failure of the slot, not of the program.
+    pub(crate) fn of_slot(error: &std::io::Error) -> Self {
+        Self {
+            exit_code: EXIT_CODE_NOT_STARTABLE,
+            errno: error.raw_os_error().unwrap_or_default(),
+            message: error.to_string(),
+        }
+    }
 }
 
 /// Converts an argument or variable for a [`StartProgram`].
@@ -411,6 +435,10 @@ mod tests {
             cpus: vec![0, 3],
             cpus_milli: 1500,
             lease_end: Some(1 << 41),
+            copy: Some(CopyOrder {
+                renewed: vec![string(b"data/a")],
+            }),
+            view: Some(string(b"/w/view/0")),
         }
     }
 
@@ -419,6 +447,7 @@ mod tests {
         let settings = SlotSettings {
             level: SandboxLevel::User,
             is_foreign: true,
+            namespaces: None,
             directory: string(b"/w/slot/0"),
             hidden: vec![string(b"/w"), string(b"/keys")],
             group: vec![string(b"/sys/fs/cgroup/0")],
@@ -445,7 +474,9 @@ mod tests {
                 scope: PackScope::Remains,
                 directory: WorkingDirectory::Container(string(b"/srv")),
                 patterns: vec![string(b"*.txt")],
-                input_links: vec![string(b"a"), string(b"b")],
+                has_copies: true,
+                view: None,
+                shared_inputs: Vec::new(),
                 objects: vec![string(b"raw/a.csv")],
                 objects_time_ns: 5,
                 size_max: 9,

@@ -6,15 +6,15 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, symlink};
 use std::path::{Path, PathBuf};
 
-use rustix::mount::{
-    MountFlags, MountPropagationFlags, mount, mount_bind_recursive, mount_change, mount_remount,
-};
-use rustix::process::{chdir, getgid, getuid, pivot_root};
-use rustix::thread::{UnshareFlags, unshare_unsafe};
+use rustix::mount::{MountFlags, mount, mount_bind_recursive, mount_remount};
+use rustix::process::{chdir, pivot_root};
+use rustix::thread::UnshareFlags;
 use wire::SandboxLevel;
 
 use crate::foreign;
+use crate::namespace::{create, enter_mount_namespace, enter_user_namespace};
 use crate::path::{PRIVATE, SLOT, descriptor_path, failed, open_path};
+use crate::protocol::SlotSettings;
 
 /// The machine's root directory in a sandbox.
 pub(crate) const HOST: &str = "/.host";
@@ -22,36 +22,21 @@ pub(crate) const HOST: &str = "/.host";
 /// anyway.
 const NEW_ROOT: &str = "/tmp";
 
-pub(crate) fn unshare(level: SandboxLevel, is_foreign: bool) -> io::Result<()> {
-    let user = getuid().as_raw();
-    let group = getgid().as_raw();
-    let of_user = if level == SandboxLevel::User {
-        UnshareFlags::NEWUSER
-    } else {
-        UnshareFlags::empty()
-    };
-    let of_foreign = if is_foreign {
-        UnshareFlags::NEWNET
-    } else {
-        UnshareFlags::empty()
-    };
-    let flags =
-        UnshareFlags::NEWNS | UnshareFlags::NEWPID | UnshareFlags::NEWIPC | of_user | of_foreign;
-    // SAFETY: only unsharing the descriptor table would be unsafe.
-    unsafe { unshare_unsafe(flags) }.map_err(|error| failed("create", "namespaces", error))?;
-
-    if level == SandboxLevel::User {
-        // Map the user to its own id: programs would behave differently as root.
-        fs::write("/proc/self/setgroups", "deny")?;
-        fs::write("/proc/self/uid_map", format!("{user} {user} 1"))?;
-        fs::write("/proc/self/gid_map", format!("{group} {group} 1"))?;
+/// Creates the namespaces of a sandbox. The next child of this process is their process 1.
+pub(crate) fn unshare(settings: &SlotSettings) -> io::Result<()> {
+    match &settings.namespaces {
+        Some(namespaces) => namespaces.enter()?,
+        None if settings.level == SandboxLevel::User => enter_user_namespace()?,
+        None => {}
     }
 
-    if is_foreign {
-        foreign::start_loopback()
-    } else {
-        Ok(())
+    enter_mount_namespace()?;
+    create(UnshareFlags::NEWPID | UnshareFlags::NEWIPC)?;
+    if settings.is_foreign {
+        create(UnshareFlags::NEWNET)?;
+        foreign::start_loopback()?;
     }
+    Ok(())
 }
 
 /// Creates the new root directory and enters it. Returns the machine's root directory.
@@ -61,12 +46,6 @@ pub(crate) fn make_root(
     memory_directories: &[PathBuf],
     is_foreign: bool,
 ) -> io::Result<OwnedFd> {
-    // Later mounts on the machine also appear in the sandbox, but mounts in the sandbox do not
-    // appear on the machine.
-    mount_change(
-        "/",
-        MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM,
-    )?;
     // Open the slot's directory now: it may be below `/tmp`, which is about to be covered.
     let slot = open_path(slot)?;
 

@@ -16,6 +16,7 @@
 //! For a job with inputs, the slot process also mounts an overlay at `/zg`. It shows the inputs in
 //! `/zg/work`. Files that a program writes go to the slot's directory. To start programs quickly,
 //! the overlay stays mounted for the next run of the same job, unless something was written.
+//! Where overlays do not work, `/zg/work` has copies of the inputs instead (`copier.rs`).
 //!
 //! A job may also show its working directory and its software at the paths that they have on its
 //! user's machine (`mount_point.rs`). None of these is a directory from which this process reads
@@ -33,7 +34,7 @@ mod machine;
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, OsStr};
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
@@ -42,9 +43,7 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::fstatvfs;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, openat2, statvfs};
 use rustix::io::Errno;
-use rustix::mount::{
-    MountFlags, UnmountFlags, mount, mount_bind_recursive, mount_remount, unmount,
-};
+use rustix::mount::{MountFlags, UnmountFlags, mount_bind_recursive, mount_remount, unmount};
 use rustix::process::{Pid, Signal, set_parent_process_death_signal};
 use rustix::thread::{
     CapabilitySet, UnshareFlags, capabilities, remove_capability_from_bounding_set,
@@ -53,15 +52,18 @@ use rustix::thread::{
 use wire::SandboxLevel;
 use wire::job::as_path;
 
+use crate::copier::CopyFiles;
 use crate::credentials::{AsUser, CLUSTER_USER_NAME, Credentials};
 use crate::directory_state::{DirState, Snapshot, directory_state};
 use crate::input::InputDirectory;
 use crate::ipc::{QueueDirectory, has_ipc_objects};
 use crate::mount_point::{self, MountPoints};
+use crate::overlay::{Overlay, remove_view};
 use crate::pack::{PackFiles, PackOrder, WorkingDirectory};
 use crate::path::{PRIVATE, SLOT, descriptor_path, failed, is_directory, open_path};
 use crate::protocol::{ShownDirectory, SlotSettings, StartProgram};
 use crate::root::{cover, make_root, mount_in_memory, unshare};
+use crate::stamp::STAMPS;
 use crate::wall::Wall;
 
 /// The user database, in the order of `Credentials::added_to`.
@@ -107,10 +109,9 @@ pub(crate) enum Entered {
     Inside(Sandbox),
 }
 
-/// A sandbox, seen from its process 1. At level `none` it changes nothing.
+/// A sandbox, seen from its process 1. At level `none` it only mounts the overlay.
 #[derive(Debug)]
 pub(crate) struct Sandbox {
-    level: SandboxLevel,
     /// The slot's directory on the machine.
     slot: PathBuf,
     hidden: Vec<PathBuf>,
@@ -131,6 +132,8 @@ pub(crate) struct Sandbox {
     /// path would not do: a program could make it lead to another mount.
     mounted: Vec<OwnedFd>,
     points: MountPoints,
+    /// See `StartProgram::view`.
+    machine_view: Option<PathBuf>,
     /// Set if its programs belong to another account than the worker.
     pub(crate) wall: Option<Wall>,
 }
@@ -139,6 +142,7 @@ pub(crate) struct Sandbox {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct SandboxMounts {
     inputs: Option<CString>,
+    has_copies: bool,
     program: Option<CString>,
     previous: Option<CString>,
     host_tmp: bool,
@@ -161,7 +165,6 @@ impl Sandbox {
         } = settings;
         let path = |path: &CString| PathBuf::from(OsStr::from_bytes(path.to_bytes()));
         let mut sandbox = Self {
-            level: *level,
             slot: path(directory),
             hidden: hidden.iter().map(path).collect(),
             host: None,
@@ -177,13 +180,14 @@ impl Sandbox {
             view: SandboxMounts::default(),
             mounted: Vec::new(),
             points: MountPoints::default(),
+            machine_view: None,
             wall: None,
         };
         if *level == SandboxLevel::None {
             return Ok(Entered::Inside(sandbox));
         }
 
-        unshare(*level, *is_foreign)?;
+        unshare(settings)?;
         // SAFETY: this process has one thread, so no other one can hold a lock that the child would
         // wait for.
         let child = unsafe { libc::fork() };
@@ -204,7 +208,7 @@ impl Sandbox {
         sandbox.wall = is_foreign.then(Wall::new).transpose()?;
         sandbox.pids = open_pids();
         sandbox.queues = QueueDirectory::open().ok();
-        sandbox.try_overlay()?;
+        Self::try_mounting()?;
 
         // Setuid programs such as sudo must not grant privileges.
         set_no_new_privs(true)?;
@@ -253,8 +257,14 @@ impl Sandbox {
             .inputs
             .as_ref()
             .and_then(|inputs| open_path(as_path(self.host_path(inputs).to_bytes())).ok());
+        let view = order.view.as_ref();
+        let view = view.and_then(|view| open_path(as_path(view.to_bytes())).ok());
+        let has_copies = order.has_copies && order.directory == WorkingDirectory::Slot;
+        let stamps = has_copies.then(|| self.open_stamps()).transpose()?;
 
         Ok(PackFiles {
+            view,
+            stamps,
             pack,
             slot,
             container,
@@ -311,6 +321,13 @@ impl Sandbox {
     /// Creates the mounts for a run. Reuses those of the previous run if they are the same.
     pub(crate) fn prepare(&mut self, start: &StartProgram) -> io::Result<()> {
         if self.host.is_none() {
+            if let Some((inputs, view)) = start.inputs.as_ref().zip(start.view.as_ref()) {
+                let view = as_path(view.to_bytes());
+                // An earlier start of this run may have failed.
+                remove_view(view);
+                self.mount_overlay(inputs, view)?;
+                self.machine_view = Some(view.to_owned());
+            }
             return Ok(());
         }
 
@@ -322,6 +339,7 @@ impl Sandbox {
         let directory = Path::new(OsStr::from_bytes(start.directory.to_bytes()));
         let view = SandboxMounts {
             inputs: start.inputs.clone(),
+            has_copies: start.copy.is_some(),
             program: start.program_directory.clone(),
             previous: start.previous.clone(),
             host_tmp: start.host_tmp,
@@ -337,12 +355,6 @@ impl Sandbox {
         // The machine may have lost a mount point, and with it the mount.
         if self.view != view || !self.has_all_mounts() || !self.are_devices_denied() {
             self.hide()?;
-            // This value matches no real view: if a mount fails, the next run must not reuse the
-            // incomplete mounts.
-            self.view = SandboxMounts {
-                changes: u64::MAX,
-                ..SandboxMounts::default()
-            };
             self.show(&view, start.user.as_ref())?;
             self.view = view;
         }
@@ -364,7 +376,10 @@ impl Sandbox {
             self.deny_device(as_path(device.to_bytes()))?;
         }
         if let Some(inputs) = &view.inputs {
-            self.mount_overlay(inputs)?;
+            if !view.has_copies {
+                self.mount_overlay(inputs, Path::new(SLOT))?;
+                self.mounted.push(open_path(Path::new(SLOT))?);
+            }
             self.bind(&with_suffix(inputs, b"/work"), "/zg/in".into())?;
             if !statvfs("/zg/in")?
                 .f_flag
@@ -566,6 +581,13 @@ impl Sandbox {
 
     /// Removes all mounts of the current view.
     fn hide(&mut self) -> io::Result<()> {
+        // This value matches no real view: if a mount fails, the next run must not reuse the
+        // incomplete mounts.
+        self.view = SandboxMounts {
+            changes: u64::MAX,
+            ..SandboxMounts::default()
+        };
+
         while let Some(mount) = self.mounted.pop() {
             match unmount(descriptor_path(&mount), UnmountFlags::DETACH) {
                 // The mount point was deleted after the run, and the mount with it.
@@ -585,59 +607,49 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Mounts the slot's directory at `/zg` again, as the writable layer above `inputs`.
-    fn mount_overlay(&mut self, inputs: &CStr) -> io::Result<()> {
-        self.clear_overlay_mark()?;
-        let upper = self.on_host(&self.slot.join("zg"));
-        let work = self.on_host(&self.slot.join("overlay"));
-        let lower = self.host_path(inputs);
-
-        // `volatile` avoids a sync of the whole disk when it is unmounted: the files need not
-        // survive a crash. Without redirects and metadata-only copies, all changes are ordinary
-        // files in the slot's directory.
-        let attributes = if self.level == SandboxLevel::User {
-            &b",userxattr"[..]
-        } else {
-            b",redirect_dir=off,metacopy=off"
+    /// Mounts the slot's directory at a path, as the writable layer above `inputs`.
+    fn mount_overlay(&self, inputs: &CStr, at: &Path) -> io::Result<()> {
+        let overlay = Overlay {
+            lower: as_path(self.host_path(inputs).to_bytes()).to_owned(),
+            upper: self.on_host(&self.slot.join("zg")),
+            work: self.on_host(&self.slot.join("overlay")),
         };
-        let options: [&[u8]; 8] = [
-            b"lowerdir=",
-            lower.to_bytes(),
-            b",upperdir=",
-            upper.as_os_str().as_bytes(),
-            b",workdir=",
-            work.as_os_str().as_bytes(),
-            attributes,
-            b",volatile",
-        ];
-        let options = CString::new(options.concat()).expect("paths contain no NUL");
-
-        mount("zg", SLOT, "overlay", PRIVATE, options.as_c_str())
-            .map_err(|error| failed("mount an overlay above", inputs.to_string_lossy(), error))?;
-        self.mounted.push(open_path(Path::new(SLOT))?);
-        Ok(())
+        overlay.mount(at)
     }
 
-    /// Removes the mark that the kernel leaves in a volatile overlay. The kernel would refuse to
-    /// mount a marked overlay again, because it may be incomplete after a crash.
-    fn clear_overlay_mark(&self) -> io::Result<()> {
-        let mark = self.on_host(&self.slot.join("overlay/work/incompat/volatile"));
-        let removed = fs::remove_file(mark.join("dirty")).and_then(|()| fs::remove_dir(&mark));
-        removed.or_else(|error| {
-            if error.kind() == ErrorKind::NotFound {
-                Ok(())
-            } else {
-                Err(error)
-            }
+    /// Checks that the calls work with which the directories of a job are mounted. They are newer
+    /// than `mount`, and a system call filter may not know them.
+    fn try_mounting() -> io::Result<()> {
+        let directory = open_path(Path::new("/zg/in"))?;
+        let mount = mount_point::bind(&directory, &directory)
+            .map_err(|error| io::Error::other(format!("cannot mount a directory: {error}")))?;
+        Ok(unmount(descriptor_path(&mount), UnmountFlags::DETACH)?)
+    }
+
+    /// Opens the files that the copier starts with. Removes the mounts of the last run first,
+    /// because the copier may replace their directories.
+    pub(crate) fn open_for_copier(&mut self, inputs: &CStr) -> io::Result<CopyFiles> {
+        self.hide()?;
+
+        let work = self.host_path(&with_suffix(inputs, b"/work"));
+        Ok(CopyFiles {
+            slot: open_path(&self.on_host(&self.slot.join("zg")))?,
+            inputs: open_path(as_path(work.to_bytes()))?,
+            stamps: self.open_stamps()?,
         })
     }
 
-    /// Checks that the slot's file system can store the changes of an overlay. Without this check,
-    /// jobs with inputs would fail later.
-    fn try_overlay(&mut self) -> io::Result<()> {
-        // Any directory serves as the lower layer.
-        self.mount_overlay(&c_path(&self.slot.join("spool")))?;
-        self.hide()
+    fn open_stamps(&self) -> io::Result<fs::File> {
+        let mut options = fs::File::options();
+        options.read(true).write(true).create(true).truncate(false);
+        options.open(self.on_host(&self.slot.join(STAMPS)))
+    }
+
+    /// Removes the overlay that a run without a sandbox has left on the machine.
+    pub(crate) fn close(&mut self) {
+        if let Some(view) = self.machine_view.take() {
+            remove_view(&view);
+        }
     }
 
     fn on_host(&self, path: &Path) -> PathBuf {

@@ -79,7 +79,7 @@ impl Launcher {
                 variables: &variables,
                 files,
                 directory: container,
-                inputs: start.inputs.as_deref(),
+                inputs: start.inputs.as_deref().filter(|_| start.copy.is_none()),
             };
             return launch.start().map_err(|(step, errno)| match step {
                 LaunchStep::Isolate => {

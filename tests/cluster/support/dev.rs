@@ -9,7 +9,7 @@ use serde_json::Value;
 use xtask::DevProcess;
 
 use super::command::{CommandOutput, ZG, run, zg};
-use super::disk::{SmallDisk, short_folder};
+use super::disk::{SmallDisk, short_folder, with_own_scratch};
 use super::network::isolate_network;
 use super::processes::{mounts_of, signal};
 use super::wait::{SOON, until};
@@ -46,7 +46,9 @@ impl Dev {
         let folder = short_folder();
         fs::create_dir(disk.path("c")).expect("made");
         symlink(disk.path("c"), folder.path().join("cluster")).expect("linked");
+
         let dev = Self::start_in(folder, 2, &["--no-gateway"]);
+        dev.configure(&["worker1", "worker2"], with_own_scratch);
 
         // The tests need a known amount of free space, and the size of the program that a master
         // keeps depends on its build.

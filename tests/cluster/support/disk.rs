@@ -13,6 +13,12 @@ pub fn short_folder() -> tempfile::TempDir {
         .expect("a folder")
 }
 
+/// Changes the settings of a worker on a `SmallDisk`, which would otherwise move its cache and slots
+/// to a real one.
+pub fn with_own_scratch(settings: &str) -> String {
+    format!("scratch_dir = \".\"\n{settings}")
+}
+
 /// A file system in memory, unmounted when it is dropped.
 pub struct SmallDisk {
     folder: tempfile::TempDir,

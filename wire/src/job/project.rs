@@ -185,10 +185,14 @@ impl Project {
 
     /// The path of a mount relative to the working directory, if it lies in there.
     pub fn inner_path<'a>(&self, mount: &'a JobMount) -> Option<&'a Path> {
-        let mut folders = self.folder_paths().chain([Path::new(WORK_DIRECTORY)]);
-        folders
-            .find_map(|folder| mount.path().strip_prefix(folder).ok())
+        self.in_folder(mount.path())
             .filter(|inner| !inner.as_os_str().is_empty())
+    }
+
+    /// An absolute path relative to the working directory, if it is that or lies in there.
+    pub fn in_folder<'a>(&self, path: &'a Path) -> Option<&'a Path> {
+        let mut folders = self.folder_paths().chain([Path::new(WORK_DIRECTORY)]);
+        folders.find_map(|folder| path.strip_prefix(folder).ok())
     }
 
     /// Returns the rule that the project breaks, if any.

@@ -4,8 +4,11 @@
 //! inodes, that must stay free. Outputs that wait for storage are the engine's files, and a run
 //! that ends because of them runs again without using a retry.
 
+use wire::JobId;
+
 use super::Worker;
 use super::event::{Action, DiskUsage, Disturbance};
+use super::job::WorkerJob;
 use super::slots::StopReason;
 
 impl DiskUsage {
@@ -22,6 +25,27 @@ impl Worker {
         }
         self.is_disk_low = is_low;
         self.stage_queued(actions);
+    }
+
+    pub(super) fn on_copies_measured(&mut self, id: JobId, size: u64, room: u64) {
+        if let Some(job) = self.jobs.at_mut(id) {
+            job.copy_size = size;
+            job.copy_room = room;
+        }
+    }
+
+    /// True if another run of the job may start. The first run with a copy always may.
+    pub(super) fn has_room_for_copy(&self, job: &WorkerJob) -> bool {
+        if job.copy_size == 0 {
+            return true;
+        }
+
+        let jobs = self
+            .slots
+            .runs()
+            .filter_map(|(_, run)| self.jobs.at(run.job));
+        let taken = jobs.map(|job| job.copy_size).fold(0, u64::saturating_add);
+        taken == 0 || taken.saturating_add(job.copy_size) <= job.copy_room
     }
 
     /// Kills the run that uses the most space, without a SIGTERM, so that it cannot fill the disk

@@ -262,6 +262,13 @@ pub enum Event<'a> {
     Staged {
         job: JobId,
     },
+    /// Each run of the job needs a copy of `size` bytes, and the disk has `room` for the copies of
+    /// all jobs. Precedes `Staged`.
+    CopiesMeasured {
+        job: JobId,
+        size: u64,
+        room: u64,
+    },
     /// The program or an input of the job could not be fetched. If that is temporary, they are
     /// fetched again. Otherwise the job's chunks are started, and the shell ends them at once with
     /// the reason.

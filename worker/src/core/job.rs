@@ -40,6 +40,10 @@ pub(super) struct WorkerJob {
     pub(super) grace: Duration,
     pub(super) chunk_count: u32,
     pub(super) staging: StagingState,
+    /// Bytes of the copy of its inputs that each run needs; 0 = none.
+    pub(super) copy_size: u64,
+    /// Bytes that the disk had for all copies when it was staged.
+    pub(super) copy_room: u64,
     /// Chunks that are queued, running, or have an unconfirmed result.
     pub(super) held: ChunkSet,
     /// For a seed job, the peer that sent it and that receives its statuses. See
@@ -166,6 +170,8 @@ impl Worker {
             } else {
                 StagingState::Ready
             },
+            copy_size: 0,
+            copy_room: 0,
             held: ChunkSet::new(),
             seed_peer,
             // On a worker without containers, chunks with an image fail before they run.

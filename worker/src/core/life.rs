@@ -176,6 +176,7 @@ impl Worker {
         is_ready(job)
             && !job.is_noop
             && job.running < job.holding
+            && self.has_room_for_copy(job)
             && self.ends_in_time(job, now)
             && (!job.is_leased || self.lease.allows(queued))
     }

@@ -205,6 +205,7 @@ impl Worker {
             Event::Connected { peer, endpoint } => self.on_connected(peer, endpoint, now, actions),
             Event::Received { from, frame } => self.on_frame(from, frame, now, actions),
             Event::Staged { job } => self.on_staged(job),
+            Event::CopiesMeasured { job, size, room } => self.on_copies_measured(job, size, room),
             Event::StageFailed { job, is_temporary } => {
                 self.on_stage_failed(job, is_temporary, now, actions)
             }

@@ -5,20 +5,21 @@ use std::fs;
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{Child, ChildStdin, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use node::channel::{Receiver, RecvTimeoutError};
-use sandbox::{WORKER_EXECUTABLE, WORKER_NAME};
+use rustix::process::geteuid;
+use sandbox::namespace::NamespaceFiles;
 use wire::{FileId, JobId, NodeId};
 
 use super::files::FileServer;
 use super::mount_table::{self, remove_directories, unmount_all};
+use super::namespace::MountNamespace;
 use super::session::{FuseConnection, Fuser, NameInvalidator};
-use crate::lock;
+use crate::{lock, subprocess};
 
 /// Kernel readahead for sequential reads, in KiB: the size of the kernel's largest request.
 const READ_AHEAD_KIB: u32 = 1024;
@@ -60,6 +61,8 @@ pub enum MountError {
     Stale(io::Error),
     #[error("cannot mount: {0}")]
     Mount(io::Error),
+    #[error(transparent)]
+    Namespace(io::Error),
     #[error("cannot start the watchdog: {0}")]
     Watchdog(io::Error),
     #[error("cannot start the threads: {0}")]
@@ -72,7 +75,14 @@ pub(super) struct CurrentMount {
     pub(super) number: u64,
     /// `poll` reports an error on this descriptor once the kernel has closed the connection.
     pub(super) device: OwnedFd,
+    pub(super) namespaces: Option<NamespaceFiles>,
     names: NameInvalidator,
+}
+
+/// Where a file system is mounted, and what removes it if the worker dies.
+enum Place {
+    Machine(Watchdog),
+    Namespace(MountNamespace),
 }
 
 /// Makes the kernel forget the name of a job.
@@ -97,7 +107,7 @@ pub(super) struct Keeper {
     current: Arc<Mutex<Option<CurrentMount>>>,
     /// Number of mounts so far.
     mounts: u64,
-    mounted: Option<(FuseConnection, Watchdog)>,
+    mounted: Option<(FuseConnection, Place)>,
 }
 
 impl Keeper {
@@ -118,6 +128,42 @@ impl Keeper {
     }
 
     fn mount_and_watch(&mut self) -> Result<(), MountError> {
+        let (connection, place) = if geteuid().is_root() {
+            self.mount_on_machine()?
+        } else {
+            self.mount_in_namespace()?
+        };
+        let namespaces = match &place {
+            Place::Machine(_) => None,
+            Place::Namespace(namespace) => Some(namespace.files()),
+        };
+
+        self.mounts += 1;
+        // If the descriptor cannot be cloned, the mount cannot be monitored, so it is reported as
+        // absent.
+        *lock(&self.current) = connection.device().ok().map(|device| CurrentMount {
+            number: self.mounts,
+            device,
+            namespaces,
+            names: connection.name_invalidator(),
+        });
+        self.mounted = Some((connection, place));
+        Ok(())
+    }
+
+    fn mount_in_namespace(&self) -> Result<(FuseConnection, Place), MountError> {
+        let source = mount_table::source(self.settings.node, self.settings.boot);
+        let (namespace, device) = {
+            let _gate = lock(&self.settings.gate);
+            MountNamespace::create(&self.settings.path(), &source).map_err(MountError::Namespace)?
+        };
+
+        let connection = FuseConnection::of_device(device, &self.server);
+        let connection = connection.map_err(MountError::Mount)?;
+        Ok((connection, Place::Namespace(namespace)))
+    }
+
+    fn mount_on_machine(&self) -> Result<(FuseConnection, Place), MountError> {
         let node = self.settings.node;
         for path in mount_table::unmount_earlier(node).map_err(MountError::Stale)? {
             tracing::warn!(path = %path.display(), "unmounted an earlier mount");
@@ -135,17 +181,7 @@ impl Keeper {
             }
         };
         set_readahead(&source);
-
-        self.mounts += 1;
-        // If the descriptor cannot be cloned, the mount cannot be monitored, so it is reported as
-        // absent.
-        *lock(&self.current) = connection.device().ok().map(|device| CurrentMount {
-            number: self.mounts,
-            device,
-            names: connection.name_invalidator(),
-        });
-        self.mounted = Some((connection, watchdog));
-        Ok(())
+        Ok((connection, Place::Machine(watchdog)))
     }
 
     fn connect(&self, path: &Path, source: &str) -> Result<FuseConnection, MountError> {
@@ -198,7 +234,8 @@ impl Keeper {
             }
 
             match &mut self.mounted {
-                Some((_, watchdog)) => {
+                Some((_, Place::Namespace(_))) => {}
+                Some((_, Place::Machine(watchdog))) => {
                     // If the supply thread is stuck, programs hang as if the worker were stopped.
                     // Withhold the heartbeat, so that the watchdog unmounts.
                     let is_stuck = self.server.supplier().send_heartbeat() >= HEARTBEATS_MISSED_MAX;
@@ -206,7 +243,8 @@ impl Keeper {
                         tracing::error!("the watchdog of the mount has exited: starting another");
                         match self.start_watchdog() {
                             Ok(started) => {
-                                self.mounted.as_mut().expect("it is mounted").1 = started
+                                self.mounted.as_mut().expect("it is mounted").1 =
+                                    Place::Machine(started);
                             }
                             Err(error) => {
                                 tracing::error!(%error, "cannot start the watchdog of the mount")
@@ -236,7 +274,8 @@ impl Keeper {
 
     fn unmount(&mut self) {
         *lock(&self.current) = None;
-        let Some((connection, watchdog)) = self.mounted.take() else {
+        // A mount in namespaces ends when the last sandbox in them does.
+        let Some((connection, Place::Machine(watchdog))) = self.mounted.take() else {
             return;
         };
 
@@ -275,9 +314,9 @@ struct Watchdog {
 
 impl Watchdog {
     fn start(path: &Path, source: &str) -> io::Result<Self> {
-        let mut command = Command::new(WORKER_EXECUTABLE);
-        command.arg0(WORKER_NAME).arg("watch").arg(path).arg(source);
-        let mut child = command
+        let mut child = subprocess::command("watch")
+            .arg(path)
+            .arg(source)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::inherit())

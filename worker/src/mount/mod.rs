@@ -6,6 +6,9 @@
 //! keeper thread sends the watchdog a heartbeat each second, and mounts again if another process
 //! has unmounted the file system. Threads of the worker never access paths below the mount, since
 //! they could wait for themselves.
+//!
+//! A worker that is not root mounts in namespaces (`namespace.rs`). Only its own programs can wait
+//! for that mount, so it needs no watchdog.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,6 +17,7 @@ use std::thread;
 
 use node::channel::{self, Orders};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use sandbox::namespace::NamespaceFiles;
 use wire::JobId;
 use wire::record::InputCounts;
 
@@ -26,6 +30,7 @@ mod input;
 mod keeper;
 mod kernel;
 pub mod mount_table;
+mod namespace;
 mod policy;
 mod session;
 mod waiting;
@@ -37,6 +42,7 @@ use inodes::InodeTable;
 pub use input::{Content, InputKind, InputTree, PublishedInput, TreeBytes};
 use keeper::{CurrentMount, Keeper, Withdrawn};
 pub use keeper::{MountError, MountSettings};
+pub use namespace::{FUSE_DEVICE, mount_and_send};
 pub use policy::AWAITED_SIZE_MAX;
 use session::Fuser;
 
@@ -99,6 +105,11 @@ impl Mount {
             Some(&Timespec::default()),
         );
         (events == Ok(0)).then_some(mount.number)
+    }
+
+    /// The namespaces of the current mount, unless it is one of the machine.
+    pub fn namespaces(&self) -> Option<NamespaceFiles> {
+        lock(&self.current).as_ref()?.namespaces.clone()
     }
 
     /// Checks whether any open file has changed since it was opened. `take_missed` returns the

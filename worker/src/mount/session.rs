@@ -6,8 +6,8 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use fuser::{
@@ -16,6 +16,7 @@ use fuser::{
     OpenFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
     ReplyOpen, ReplyStatfs, Request, Session, SessionACL,
 };
+use rustix::process::{getegid, geteuid};
 use wire::JobId;
 use wire::limit::MIB;
 use wire::tree::{EntryKind, EntryTime};
@@ -107,11 +108,20 @@ fn file_attr(attr: &Attr) -> FileAttr {
         perm: attr.mode as u16,
         nlink: 1,
         uid: attr.user,
-        gid: attr.user,
+        gid: group_of(attr.user),
         rdev: 0,
         blksize: MIB as u32,
         flags: 0,
     }
+}
+
+/// The group of the files of a user. In a user namespace, the worker's own is the only one that
+/// exists, and an overlay could not change a file that has another.
+fn group_of(user: u32) -> u32 {
+    static OWN: LazyLock<(u32, u32)> = LazyLock::new(|| (geteuid().as_raw(), getegid().as_raw()));
+
+    let (own_user, own_group) = *OWN;
+    if user == own_user { own_group } else { user }
 }
 
 fn file_type(kind: EntryKind) -> FileType {
@@ -140,7 +150,9 @@ impl Filesystem for FuseHandler {
                 tracing::debug!(?capability, "this kernel lacks a FUSE feature");
             }
         }
-        let is_supported = config.add_capabilities(InitFlags::FUSE_PASSTHROUGH).is_ok()
+        // The kernel allows passthrough only to root.
+        let is_supported = geteuid().is_root()
+            && config.add_capabilities(InitFlags::FUSE_PASSTHROUGH).is_ok()
             && config.set_max_stack_depth(STACK_DEPTH).is_ok();
         self.server
             .allows_passthrough
@@ -307,13 +319,24 @@ impl FuseConnection {
         config.n_threads = Some(THREADS);
         config.clone_fd = true;
 
-        let session = Session::new(
-            FuseHandler {
-                server: server.clone(),
-            },
-            path,
-            &config,
-        )?;
+        let server = server.clone();
+        Self::start(Session::new(FuseHandler { server }, path, &config)?)
+    }
+
+    /// Serves the mount of a device, which only this user may access.
+    pub(super) fn of_device(device: OwnedFd, server: &Arc<FileServer<Fuser>>) -> io::Result<Self> {
+        server.reset_open_files();
+
+        // The threads share the device: older kernels clone it only within its user namespace.
+        let mut config = Config::default();
+        config.n_threads = Some(THREADS);
+
+        let server = server.clone();
+        let handler = FuseHandler { server };
+        Self::start(Session::from_fd(handler, device, SessionACL::All, config)?)
+    }
+
+    fn start(session: Session<FuseHandler>) -> io::Result<Self> {
         let device = session.as_fd().try_clone_to_owned()?;
         Ok(Self {
             session: session.spawn()?,

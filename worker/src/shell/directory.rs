@@ -2,6 +2,13 @@
 //!
 //! ```text
 //! NODE  BOOT  LOCK            identity of the worker
+//! SCRATCH                     the path of the scratch directory, if that is another one; see `scratch.rs`
+//! volumes/<id>/               a volume of a reservation; see `volumes.rs`
+//! ```
+//!
+//! The rest is in the scratch directory:
+//!
+//! ```text
 //! cache/                      input files (a content store)
 //! jobs/<uuid>/bin/            a job's program, if it came as bytes
 //! jobs/<uuid>/files/          its inputs, if they are not mounted; laid out as in the mount (`mount/inodes.rs`)
@@ -15,7 +22,9 @@
 //! slot/<n>/spool/             standard output and error of the run
 //! slot/<n>/passwd, group      the user database that the run sees
 //! slot/<n>/run                the run in the slot; see `left.rs`
-//! volumes/<id>/               a volume of a reservation; see `volumes.rs`
+//! slot/<n>/stamps             shows which copies of inputs in work/ are unchanged
+//! view/<n>/                   the overlay of a run in slot <n> that has no sandbox
+//! mount/                      the mount of a worker that is not root
 //! outbox/<run>.*              outputs that are not confirmed yet: the pack with the files, and long streams
 //! previous/<run>/             files left by earlier attempts of the run's chunk
 //! left/                       the directory `slot` of the worker's earlier process, until its outputs are collected
@@ -40,19 +49,23 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 use sandbox::directory_state::{DEFAULT_ACL, DirState, directory_state};
+use sandbox::overlay::remove_view;
 use wire::{JobId, OutputStream};
 
 use super::sweep::Sweeper;
 use crate::core::DiskResource;
 
 /// The subdirectories that are emptied at each start.
-const CLEARED: [&str; 8] = [
-    "slot", "jobs", "images", "outbox", "previous", "trash", "points", "software",
+const CLEARED: [&str; 10] = [
+    "slot", "view", "mount", "jobs", "images", "outbox", "previous", "trash", "points", "software",
 ];
 
 /// The paths below a worker's data directory.
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
+    /// The worker's own directory.
+    own: PathBuf,
+    /// The scratch directory.
     root: PathBuf,
     /// Mount point of the inputs, if they are mounted.
     pub(super) mount: Option<PathBuf>,
@@ -74,13 +87,15 @@ impl Directory {
         }
     }
 
-    /// Deletes leftovers of the previous process and creates the directories. The path becomes
-    /// absolute, because programs see it.
-    pub(super) fn open(root: &Path) -> io::Result<Self> {
+    /// Deletes leftovers of the previous process and creates the directories. The paths become
+    /// absolute, because programs see them.
+    pub(super) fn open(own: &Path, scratch: &Path) -> io::Result<Self> {
         let directory = Self {
-            root: root.canonicalize()?,
+            own: own.canonicalize()?,
+            root: scratch.canonicalize()?,
             mount: None,
         };
+        remove_views(&directory.root);
 
         let left = directory.left();
         remove_tree(&left)?;
@@ -102,12 +117,29 @@ impl Directory {
         // Keep other users out. They must not read the files of jobs, nor change them while root
         // works on them, and a program that runs as root in a container could leave setuid programs
         // there.
-        for private in [
-            "cache", "images", "jobs", "volumes", "slot", "outbox", "previous", "trash", "software",
-        ] {
-            fs::set_permissions(directory.root.join(private), Permissions::from_mode(0o700))?;
+        let cleared = CLEARED.iter().filter(|name| **name != "points");
+        let kept = [directory.cache(), directory.volumes()];
+        for private in cleared.map(|name| directory.root.join(name)).chain(kept) {
+            fs::set_permissions(private, Permissions::from_mode(0o700))?;
         }
         Ok(directory)
+    }
+
+    /// Deletes the cache and the slots in a directory that is no longer the scratch directory.
+    pub(super) fn vacate(scratch: &Path) -> io::Result<()> {
+        remove_views(scratch);
+        for name in CLEARED.iter().chain(&["cache", "left"]) {
+            remove_tree(&scratch.join(name))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn own(&self) -> &Path {
+        &self.own
+    }
+
+    pub(super) fn mounts(&self) -> PathBuf {
+        self.root.join("mount")
     }
 
     pub(super) fn cache(&self) -> PathBuf {
@@ -156,7 +188,7 @@ impl Directory {
     }
 
     pub(super) fn volumes(&self) -> PathBuf {
-        self.root.join("volumes")
+        self.own.join("volumes")
     }
 
     pub(super) fn mount_points(&self) -> PathBuf {
@@ -192,6 +224,25 @@ impl Directory {
 
     pub(super) fn trash(&self) -> PathBuf {
         self.root.join("trash")
+    }
+}
+
+/// The directory at which the overlay of the slot at `slot` is mounted on the machine. It is not in
+/// the slot's directory, which the worker walks: the overlay leads to the worker's own mount.
+pub(super) fn view_of(slot: &Path) -> PathBuf {
+    let number = slot.file_name().expect("a slot has a number");
+    let slots = slot.parent().expect("a slot has a number");
+    slots.with_file_name("view").join(number)
+}
+
+/// Unmounts the overlays that killed slot processes have left.
+fn remove_views(scratch: &Path) {
+    for view in fs::read_dir(scratch.join("view"))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        remove_view(&view.path());
     }
 }
 
@@ -320,7 +371,7 @@ mod tests {
         }
         fs::write(dir.path().join("cache/files/f"), "12345").expect("written");
         let names = |name: &str| fs::read_dir(dir.path().join(name)).map_or(0, Iterator::count);
-        Directory::open(dir.path()).expect("we own it");
+        Directory::open(dir.path(), dir.path()).expect("we own it");
         assert_eq!(
             (names("cache/files"), names("slot"), names("jobs")),
             (1, 0, 0)

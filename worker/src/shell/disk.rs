@@ -87,6 +87,10 @@ impl DiskMonitor {
         }
     }
 
+    pub(super) fn free_bytes_min(&self) -> u64 {
+        self.bytes.free_min
+    }
+
     pub(super) fn is_low(&self) -> bool {
         self.bytes.is_low() || self.inodes.is_low()
     }
@@ -128,6 +132,9 @@ impl Shell {
         }
 
         // The cache gives way before anything is killed.
+        if self.disk.is_low() {
+            self.discard_idle_copies(|_| true);
+        }
         let mut may_shrink = true;
         while self.disk.is_low() && may_shrink {
             may_shrink = self.inputs.give_way()

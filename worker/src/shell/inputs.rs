@@ -4,6 +4,7 @@
 //! run before it starts. The contents of mounted files are fetched when a program reads them.
 
 pub(super) mod cache;
+mod copy_size;
 mod deleted;
 mod input_tree;
 mod keys;
@@ -15,6 +16,7 @@ mod previous;
 mod results;
 mod secrets;
 pub(super) mod stage;
+mod unconfined;
 pub(super) mod volumes;
 mod written;
 
@@ -82,22 +84,20 @@ impl InputState {
         startup: &mut Startup<'_>,
         runtime: Result<ContainerRuntime, NoRuntime>,
     ) -> Result<Self, ShellError> {
+        let cache = open_cache(startup.config, &startup.directory, startup.ourselves.node)?;
+        let supplier = start_supplier(&startup.ourselves, &cache, &startup.storage)?;
+        let mount = mount(startup, &cache, &supplier)
+            .map_err(|lack| startup.lacks.push(lack))
+            .ok();
+
         let Startup {
             config,
-            ourselves,
             directory,
             storage,
             gate,
             bell,
+            ..
         } = startup;
-        let cache = open_cache(config, directory, ourselves.node)?;
-        let supplier = start_supplier(ourselves, &cache, storage)?;
-
-        let mount = if config.fuse {
-            mount(config, ourselves, &cache, &supplier, gate)
-        } else {
-            None
-        };
         let mounted = Mounted(mount.clone());
         if mount.is_some() {
             // Read the files of local storage nodes in place only if inputs are mounted. Otherwise
@@ -138,6 +138,7 @@ impl InputState {
             user_rules: UserRules::new(config, config.sandbox),
             timeout: config.stage_timeout,
             free_bytes_min: config.free_bytes_min,
+            has_reflinks: startup.scratch.has_reflinks,
             gate: gate.clone(),
         };
 
@@ -303,7 +304,12 @@ impl Shell {
             (Ok(StagedFiles::Run(run)), _) => return self.on_run_staged(run.id, inputs, Ok(*run)),
             (Err(error), Some(run)) => return self.on_run_staged(run, inputs, Err(error)),
             (Ok(StagedFiles::Job(staged)), _) => {
+                let size = staged.copy_size;
                 self.inputs.staged_jobs.insert(job, staged);
+                if size > 0 {
+                    let room = self.room_for_copies();
+                    self.step(Event::CopiesMeasured { job, size, room })?;
+                }
                 Ok(())
             }
             (Err(error), None) => Err(error),

@@ -57,7 +57,7 @@ impl OutputState {
 
         let (uploaded_tx, uploaded) = channel::to_owner(REPORTS_MAX, bell);
         let disk = OutboxDisk {
-            root: config.dir.clone(),
+            root: directory.root().to_owned(),
             free_bytes_min: config.free_bytes_min,
         };
         let uploader = Uploader::start(

@@ -2,11 +2,13 @@
 
 pub(super) mod chunk_run;
 pub(super) mod container;
+mod copies;
 pub(super) mod current_run;
 mod environment;
 pub(super) mod error;
 pub(super) mod gpus;
 pub(super) mod images;
+pub(super) mod isolation;
 mod life;
 pub(super) mod program;
 pub(super) mod runtime;
@@ -21,17 +23,21 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use rustix::process::geteuid;
 use rustix::thread::{CpuSet, sched_getaffinity};
 use sandbox::Groups;
 use wire::Instant;
-use wire::{JobId, SandboxLevel};
+use wire::abilities::{Ability, Lack};
+use wire::{Executor, JobId, SandboxLevel};
 
-use super::Startup;
 use super::sweep::Sweeper;
+use super::{Startup, lacks};
 use crate::core::{CoreConfig, JobDetails};
 use crate::mount::Mount;
+use chunk_run::shows_inputs;
 use environment::BaseEnvironment;
 use gpus::Gpus;
+use isolation::{Isolation, WorkLayer};
 use sessions::Sessions;
 use slots::{SlotNeeds, SlotPool};
 use user::{UnixUser, UserError, UserRules};
@@ -41,6 +47,10 @@ pub(super) struct RunState {
     pub(super) slots: SlotPool,
     /// The sandbox level of programs, unless their job disables the sandbox.
     pub(super) level: SandboxLevel,
+    /// True if overlays work in the scratch directory.
+    has_overlay: bool,
+    /// True if a Docker Engine runs the containers.
+    has_engine: bool,
     /// True if it can build the sandbox for jobs of other accounts.
     pub(crate) isolates: bool,
     pub(super) user_rules: UserRules,
@@ -59,24 +69,22 @@ pub(super) struct RunState {
 impl RunState {
     /// Finds the sandbox level, and starts the processes of one slot per CPU.
     pub(super) fn open(
-        startup: &Startup<'_>,
+        startup: &mut Startup<'_>,
         settings: &CoreConfig,
         gpus: Arc<Gpus>,
         groups: Groups,
-        mount: Option<&Mount>,
+        mount: Option<Arc<Mount>>,
         host: IpAddr,
         sweeper: &mut Sweeper,
     ) -> io::Result<Self> {
-        let mut slots = SlotPool::new(startup.gate.clone(), &hidden_paths(startup), groups)?;
-        let mount = mount.and_then(Mount::current);
+        let hidden = hidden_paths(startup);
+        let mut slots = SlotPool::new(startup.gate.clone(), &hidden, groups, mount.clone())?;
+        let mount = mount.and_then(|mount| mount.current());
         slots.open(0, &startup.directory);
 
-        let level = if startup.config.sandbox {
-            slots.find_level(0, mount, sweeper)?
-        } else {
-            SandboxLevel::None
-        };
+        let level = find_level(startup, &mut slots, mount, sweeper)?;
         tracing::info!(%level, "selected the sandbox level for programs");
+        let has_overlay = find_overlay(startup, level);
         let isolates = slots.can_isolate(0, level, sweeper)?;
 
         for slot in 0..settings.slots {
@@ -88,6 +96,8 @@ impl RunState {
         Ok(Self {
             slots,
             level,
+            has_overlay,
+            has_engine: settings.containers == Some(Executor::Docker),
             user_rules: UserRules::new(startup.config, level != SandboxLevel::None),
             users: BTreeMap::new(),
             environment,
@@ -97,6 +107,29 @@ impl RunState {
             memory: settings.memory,
             measure_at: Instant(0),
         })
+    }
+
+    /// Decides how the runs of a job are separated.
+    pub(super) fn isolation_of(&self, job: &JobDetails) -> Isolation {
+        let has_image = job.spec.inputs.image.is_some();
+        let level = if job.spec.host.no_sandbox || has_image {
+            SandboxLevel::None
+        } else {
+            self.level
+        };
+
+        let has_namespace = level != SandboxLevel::None || has_image && !self.has_engine;
+        let layer = match (self.has_overlay, has_namespace) {
+            _ if !shows_inputs(job) => WorkLayer::Overlay,
+            (true, true) => WorkLayer::Overlay,
+            (true, false) if geteuid().is_root() => WorkLayer::View,
+            _ => WorkLayer::Copies,
+        };
+        Isolation {
+            level,
+            has_image,
+            layer,
+        }
     }
 
     /// The user of a job's programs. The user database may be slow, so it is read once for each job.
@@ -109,6 +142,49 @@ impl RunState {
         self.users.insert(job.id, user.clone());
         Ok(user)
     }
+}
+
+/// Tries the sandbox in the first slot.
+fn find_level(
+    startup: &mut Startup<'_>,
+    slots: &mut SlotPool,
+    mount: Option<u64>,
+    sweeper: &mut Sweeper,
+) -> io::Result<SandboxLevel> {
+    if !startup.config.sandbox {
+        let lack = lacks::turned_off(Ability::Sandbox, "sandbox");
+        startup.lacks.push(lack);
+        return Ok(SandboxLevel::None);
+    }
+
+    let best = if geteuid().is_root() {
+        SandboxLevel::Full
+    } else {
+        SandboxLevel::User
+    };
+    let Some(why) = slots.try_process(0, SlotNeeds::idle(best, mount), sweeper)? else {
+        return Ok(best);
+    };
+    startup.lacks.push(lacks::failed(Ability::Sandbox, why));
+
+    match slots.try_process(0, SlotNeeds::idle(SandboxLevel::None, mount), sweeper)? {
+        None => Ok(SandboxLevel::None),
+        Some(why) => Err(io::Error::other(why)),
+    }
+}
+
+/// True if the overlay has passed its trial.
+fn find_overlay(startup: &mut Startup<'_>, level: SandboxLevel) -> bool {
+    let lack = match &startup.scratch.overlay {
+        Err(error) => lacks::failed(Ability::Overlay, error),
+        Ok(()) if level != SandboxLevel::None || geteuid().is_root() => return true,
+        Ok(()) => Lack {
+            cure: "give it a sandbox".to_owned(),
+            ..lacks::failed(Ability::Overlay, "a user can mount one only in a sandbox")
+        },
+    };
+    startup.lacks.push(lack);
+    false
 }
 
 /// Returns the numbers of the CPUs that programs may use: the `chosen` ones, or else all that this
@@ -142,6 +218,7 @@ fn hidden_paths(startup: &Startup<'_>) -> Vec<PathBuf> {
         .to_vec();
     paths.extend([
         node::directory::state_dir(),
+        directory.own().to_owned(),
         directory.root().to_owned(),
         config.certificate.clone(),
     ]);

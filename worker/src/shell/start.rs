@@ -12,9 +12,11 @@ use node::{Announcer, Bind, Clock, Endpoint, EndpointConfig, PeerClass, signal};
 use rustix::process::geteuid;
 use sandbox::Groups;
 use wire::WallTime;
+use wire::abilities::{Abilities, Ability, Lack};
 use wire::record::WorkerOffer;
 use wire::{Duration, NodeId, SandboxLevel};
 
+use super::directory::Directory;
 use super::disk::DiskMonitor;
 use super::inputs::InputState;
 use super::outputs::OutputState;
@@ -22,8 +24,11 @@ use super::runs::error::NoRuntime;
 use super::runs::gpus::Gpus;
 use super::runs::runtime::ContainerRuntime;
 use super::runs::{self, RunState};
+use super::scratch::{Medium, Scratch, remove_if_made};
 use super::sweep::Sweeper;
-use super::{Shell, ShellError, Startup, cannot_start_threads, machine_memory, slots_failed};
+use super::{
+    Shell, ShellError, Startup, cannot_start_threads, lacks, machine_memory, scope, slots_failed,
+};
 use crate::config::Config;
 use crate::core::{CoreConfig, ServerAddress, Worker};
 
@@ -43,6 +48,27 @@ pub(super) fn open_endpoint(
         certificates_dir: config.certificates_dir.clone(),
         ..EndpointConfig::new(identity.node, identity.boot, identity.certificate.clone())
     })?)
+}
+
+/// Chooses the scratch directory, and clears what the previous process has left.
+pub(super) fn open_directories(
+    config: &Config,
+    stop: signal::Stop,
+) -> Result<(Scratch, Directory), ShellError> {
+    let previous = Scratch::previous(config);
+    let scratch = Scratch::choose(config).map_err(|error| {
+        format!("no directory can hold the cache and the slots: {error}. Set scratch_dir")
+    })?;
+    if scratch.path != previous {
+        wait_for_earlier_slots(&previous.join("slot"), stop)?;
+        Directory::vacate(&previous)
+            .and_then(|()| remove_if_made(&previous))
+            .map_err(|error| format!("cannot clear {}: {error}", previous.display()))?;
+    }
+
+    let directory = Directory::open(&config.dir, &scratch.path)
+        .map_err(|error| format!("data directory {}: {error}", scratch.path.display()))?;
+    Ok((scratch, directory))
 }
 
 impl Shell {
@@ -65,7 +91,10 @@ impl Shell {
 
         // Open the control groups first. That kills the processes left by an earlier worker, which
         // could otherwise still start a container.
-        let groups = open_groups(config, node);
+        let groups = open_groups(config, node).unwrap_or_else(|lack| {
+            startup.lacks.push(lack);
+            Groups::none()
+        });
         wait_for_earlier_slots(&startup.directory.left(), stop)?;
         let runtime = find_runtime(config, node);
         let containers = runtime.as_ref().ok().map(ContainerRuntime::executor);
@@ -94,16 +123,25 @@ impl Shell {
         let inputs = InputState::open(&mut startup, runtime)?;
         let mut sweeper =
             Sweeper::start(startup.directory.trash()).map_err(cannot_start_threads)?;
-        let mount = inputs.mount.as_deref();
+        let mount = inputs.mount.clone();
         let host = bound_address(&bound);
-        let runs = RunState::open(&startup, &settings, gpus, groups, mount, host, &mut sweeper)
-            .map_err(slots_failed)?;
+        let runs = RunState::open(
+            &mut startup,
+            &settings,
+            gpus,
+            groups,
+            mount,
+            host,
+            &mut sweeper,
+        )
+        .map_err(slots_failed)?;
         let (outputs, left) = OutputState::start(&startup, inputs.cache.clone(), clock.wall())
             .map_err(cannot_start_threads)?;
 
         let now = clock.now();
         settings.left = left;
         settings.sandbox = runs.level;
+        settings.abilities = abilities(&mut startup);
         settings.serves_one_account = serves_one_account(config, runs.level)?;
         settings.checks_users = runs.user_rules.is_root;
         settings.offer.isolates = runs.isolates;
@@ -121,7 +159,7 @@ impl Shell {
             connections: BTreeMap::new(),
             stop,
             directory: startup.directory,
-            disk: DiskMonitor::new(config.dir.clone(), config.free_bytes_min),
+            disk: DiskMonitor::new(startup.scratch.path.clone(), config.free_bytes_min),
             sweeper,
             storage: startup.storage,
             jobs: BTreeMap::new(),
@@ -155,14 +193,45 @@ fn wait_for_earlier_slots(left: &Path, stop: signal::Stop) -> Result<(), ShellEr
     Ok(())
 }
 
-fn open_groups(config: &Config, node: NodeId) -> Groups {
+/// Opens the control groups, in a scope of systemd if those at hand cannot be changed.
+fn open_groups(config: &Config, node: NodeId) -> Result<Groups, Lack> {
     if !config.groups {
-        return Groups::none();
+        return Err(lacks::turned_off(Ability::ControlGroups, "groups"));
     }
-    Groups::open(node).unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot create control groups: programs run without memory limits");
-        Groups::none()
-    })
+
+    let opened = Groups::open(node).or_else(|error| {
+        if !scope::may_leave_group() {
+            return Err(error.to_string());
+        }
+        scope::enter(node).map_err(|error| format!("systemd has given it no scope: {error}"))?;
+        Groups::open(node).map_err(|error| error.to_string())
+    });
+    opened.map_err(|why| lacks::failed(Ability::ControlGroups, why))
+}
+
+/// Collects the results of all trials, and logs what the worker lacks.
+fn abilities(startup: &mut Startup<'_>) -> Abilities {
+    let mut lacks = std::mem::take(&mut startup.lacks);
+    let scratch = startup.scratch.path.display().to_string();
+
+    let place = match startup.scratch.medium {
+        Medium::Disk => None,
+        Medium::Memory => Some("in memory"),
+        Medium::Network => Some("on a network file system"),
+    };
+    if let Some(place) = place {
+        lacks.push(lacks::failed(
+            Ability::LocalDisk,
+            format!("{scratch} is {place}"),
+        ));
+    }
+
+    let mount = startup.directory.mount.as_ref();
+    Abilities {
+        lacks: lacks::settle(lacks),
+        mount: mount.map(|path| path.display().to_string()),
+        scratch,
+    }
 }
 
 fn find_runtime(config: &Config, node: NodeId) -> Result<ContainerRuntime, NoRuntime> {

@@ -113,6 +113,7 @@ pub fn no_sandbox() -> SlotSettings {
         hidden: Vec::new(),
         is_foreign: false,
         group: Vec::new(),
+        namespaces: None,
     }
 }
 

@@ -4,6 +4,7 @@
 //! kernel: in a sandbox it resolves them as it did for the program, and elsewhere only as far as
 //! they stay in the run's directories.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
@@ -30,6 +31,8 @@ pub(super) struct Area {
     /// change what is in it.
     pub(super) is_disposable: bool,
     links: LinkView,
+    /// Paths that no listing contains: the copies of inputs that are unchanged.
+    pub(super) unlisted: BTreeSet<Vec<u8>>,
 }
 
 /// How the links of an area are resolved.
@@ -57,6 +60,7 @@ impl Area {
             directory,
             is_disposable,
             links,
+            unlisted: BTreeSet::new(),
         }
     }
 
@@ -82,7 +86,7 @@ impl Area {
     pub(super) fn names(
         &self,
         name: &[u8],
-    ) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>> + use<>> {
+    ) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
         if self.is_disposable {
             allow(&self.find(name)?, 0o700);
         }
@@ -94,7 +98,11 @@ impl Area {
         )?;
         let names = rustix::fs::Dir::new(directory)?
             .map(|entry| Ok(entry?.file_name().to_bytes().to_vec()));
-        Ok(names.filter(|name| !matches!(name.as_deref(), Ok(b"." | b".."))))
+        Ok(names.filter(move |entry| match entry.as_deref() {
+            Ok(b"." | b"..") => false,
+            Ok(entry) => !self.unlisted.contains(&joined(name, entry)),
+            Err(_) => true,
+        }))
     }
 
     /// Opens a regular file for reading.
@@ -197,7 +205,10 @@ impl Area {
             (Some(real), _) => self.is_of_run(real) || is_private(real),
             (None, LinkView::Sandbox { .. }) => false,
             // It cannot be followed from here.
-            (None, LinkView::Beneath { .. }) => is_private(path(target)),
+            (None, LinkView::Beneath { base, .. }) => {
+                is_private(path(target))
+                    || real_path(base).is_some_and(|base| path(target).starts_with(base))
+            }
         }
     }
 

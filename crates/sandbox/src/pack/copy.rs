@@ -22,8 +22,11 @@ use super::area::{Area, LinkView, allow, open_directory, open_directory_of_machi
 use super::find::{Finder, FoundOutput};
 use super::leftover::{Leftovers, PYTHON_CACHE};
 use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, shown};
+use super::unchanged::unlist_unchanged;
 use super::{PackFiles, PackOrder, PackScope, WorkingDirectory, check_time};
 use crate::path::SLOT;
+use crate::shared_inputs::SharedInputs;
+use crate::stamp::Stamps;
 
 /// Holes are skipped only if they total at least `HOLES_SIZE_MIN` bytes. At most `HOLES_MAX` of
 /// them are skipped, and the others are stored as zeros.
@@ -67,8 +70,12 @@ pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
         } else {
             working_area(order, &files)
         };
-        let work = existing(work, "the working directory", &mut manifest).flatten();
+        let mut work = existing(work, "the working directory", &mut manifest).flatten();
         let inputs = input_area(order, &files)?;
+        if let Some((work, stamps)) = work.as_mut().zip(files.stamps.as_ref()) {
+            unlist_unchanged(work, inputs.as_ref(), &Stamps::read(stamps));
+        }
+
         let (found, shadowed) = find(
             order,
             out.as_ref(),
@@ -78,6 +85,14 @@ pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
         );
         writer.copy_outputs(found, &mut manifest);
         writer.compare_shadowed(shadowed, &mut manifest);
+    }
+
+    if !is_live && !order.shared_inputs.iter().all(SharedInputs::are_unchanged) {
+        manifest.fail(
+            "a program of this job has changed $ZG_INPUT_DIR, which its chunks share on a worker \
+             without a sandbox. Change only the files in the working directory"
+                .to_owned(),
+        );
     }
 
     // A save replaces the one before it, which may hold the file that is missing here.
@@ -126,7 +141,7 @@ fn slot_area(
             }
         }
         false => LinkView::Beneath {
-            base: files.slot.try_clone()?,
+            base: files.view.as_ref().unwrap_or(&files.slot).try_clone()?,
             area: name.into(),
             seen: SLOT.into(),
         },
@@ -227,13 +242,12 @@ fn find<'a>(
     };
 
     if let Some(out) = out {
-        finder.add_all(out, &[]);
+        finder.add_all(out);
     }
 
     let mut is_success = order.scope == PackScope::Results;
     for pattern in order.patterns.iter().filter(|_| !is_live) {
-        let is_matched = work
-            .is_some_and(|work| finder.add_matches(work, pattern.as_bytes(), &order.input_links));
+        let is_matched = work.is_some_and(|work| finder.add_matches(work, pattern.as_bytes()));
         if !is_matched && order.scope == PackScope::Results {
             finder.manifest.fail(format!(
                 "no output matches '{}'",
@@ -247,7 +261,7 @@ fn find<'a>(
     if let Some(work) =
         work.filter(|work| work.is_disposable && (order.patterns.is_empty() || !is_success))
     {
-        finder.add_all(work, &order.input_links);
+        finder.add_all(work);
     }
 
     finder.drop_input_directories();

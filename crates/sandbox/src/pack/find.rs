@@ -6,7 +6,7 @@
 //! either.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ffi::{CString, OsStr};
+use std::ffi::OsStr;
 use std::fs::Metadata;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
@@ -47,20 +47,14 @@ pub(super) struct Finder<'a, 'm> {
 }
 
 impl<'a> Finder<'a, '_> {
-    /// Adds everything in an area, except the links with these names.
-    pub(super) fn add_all(&mut self, area: &'a Area, input_links: &[CString]) {
-        let mut names = self.names_in(area, b"");
-        names.retain(|name| !is_input_link(area, name, input_links));
+    /// Adds everything in an area.
+    pub(super) fn add_all(&mut self, area: &'a Area) {
+        let names = self.names_in(area, b"");
         self.add_trees(area, names);
     }
 
     /// Adds the files that match a pattern. Returns false if there are none.
-    pub(super) fn add_matches(
-        &mut self,
-        area: &'a Area,
-        pattern: &[u8],
-        input_links: &[CString],
-    ) -> bool {
+    pub(super) fn add_matches(&mut self, area: &'a Area, pattern: &[u8]) -> bool {
         let mut names = match matches(area, pattern) {
             Ok(names) => names,
             Err(error) => {
@@ -69,7 +63,6 @@ impl<'a> Finder<'a, '_> {
                 return true;
             }
         };
-        names.retain(|name| !is_input_link(area, name, input_links));
         let is_special = |name: &Vec<u8>| {
             area.metadata(name)
                 .is_ok_and(|metadata| kind_of(&metadata).is_none())
@@ -393,11 +386,6 @@ fn literal_directory(names: &[&str]) -> String {
         .take_while(|name| !PathPattern::has_wildcard(name))
         .collect::<Vec<_>>()
         .join("/")
-}
-
-fn is_input_link(area: &Area, name: &[u8], input_links: &[CString]) -> bool {
-    input_links.iter().any(|link| link.as_bytes() == name)
-        && area.metadata(name).is_ok_and(|it| it.is_symlink())
 }
 
 /// True for a whiteout: the special file with which an overlay records that an input was deleted.

@@ -70,7 +70,8 @@ impl Leftovers<'_> {
     }
 }
 
-fn is_same_file(work: &Area, inputs: &Area, name: &[u8]) -> io::Result<bool> {
+/// True if the file has the content, mode and time of its input.
+pub(super) fn is_same_file(work: &Area, inputs: &Area, name: &[u8]) -> io::Result<bool> {
     let describe = |area: &Area| {
         area.metadata(name)
             .map(|it| (it.mode(), it.len(), it.mtime(), it.mtime_nsec()))

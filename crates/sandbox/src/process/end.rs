@@ -130,6 +130,10 @@ impl SlotProcess {
             return;
         };
         running.grace = None;
+        if let Some((copier, _)) = &mut running.copying {
+            // It may have succeeded just now.
+            copier.is_canceled = true;
+        }
         if running.end.is_none() {
             running.set_end(RunEnd::Signal(libc::SIGKILL as u8));
         }

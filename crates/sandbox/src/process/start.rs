@@ -17,7 +17,6 @@ use crate::credentials::AsUser;
 use crate::group::OomScore;
 use crate::host_file::{self, ErrorFile};
 use crate::input::InputDirectory;
-use crate::outcome::Usage;
 use crate::protocol::{ENGINE_AWAY, SlotReport, StartError, StartProgram};
 use crate::sandbox::Sandbox;
 use crate::spawn::{EXIT_CODE_NOT_STARTABLE, not_startable};
@@ -70,15 +69,9 @@ impl SlotProcess {
         match self.launch(start) {
             Ok(main) => {
                 self.running = Some(RunningProgram {
-                    run,
-                    main,
-                    started,
-                    usage: Usage::default(),
                     memory_max: start.memory,
-                    is_out_of_memory: false,
                     sweeper: start.sweeper.clone(),
-                    end: None,
-                    grace: None,
+                    ..RunningProgram::new(run, main, started)
                 });
                 self.lease.set(start.lease_end);
                 self.report(&SlotReport::Started {
@@ -267,11 +260,10 @@ impl SlotProcess {
     }
 }
 
-fn in_slot(error: io::Error) -> StartError {
+pub(super) fn in_slot(error: io::Error) -> StartError {
     StartError {
-        exit_code: EXIT_CODE_NOT_STARTABLE,
-        errno: error.raw_os_error().unwrap_or_default(),
         message: format!("cannot prepare the slot: {error}"),
+        ..StartError::of_slot(&error)
     }
 }
 

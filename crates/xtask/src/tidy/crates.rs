@@ -18,7 +18,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("master", &["ledger", "content", "node", "wire"]),
     ("loadbalancer", &["content", "node", "wire"]),
     ("storage", &["content", "node", "wire"]),
-    ("sandbox", &["content", "wire"]),
+    ("sandbox", &["content", "node", "wire"]),
     (
         "worker",
         &["sandbox", "content", "image", "remote", "node", "wire"],

@@ -263,7 +263,7 @@ impl Stager {
     }
 
     /// The hash of a file's bytes. A piece whose hash is not known is read.
-    fn content_of(&self, input: &InputFile) -> Result<Hash, InputError> {
+    pub(super) fn content_of(&self, input: &InputFile) -> Result<Hash, InputError> {
         if let Some(hash) = input
             .content
             .or(input.hash.filter(|_| input.address.piece.is_none()))

@@ -1,6 +1,5 @@
 //! Decides which inputs a job and each of its chunks get, and at which paths.
 
-use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 
 use content::{SEALED_AT, Wanted};
@@ -9,7 +8,7 @@ use wire::job::{
     check_path,
 };
 use wire::tree::{Entry, EntryKind, EntryTime, Tree};
-use wire::{FileAddress, FileId, SandboxLevel, bytes_text};
+use wire::{FileAddress, FileId, bytes_text};
 
 use super::stage::{InputFile, StagedJob, Stager};
 use crate::core::JobDetails;
@@ -43,18 +42,14 @@ impl InputLayout {
         Self { files, directories }
     }
 
-    /// The names in the working directory that the paths begin with.
-    pub(super) fn names(&self) -> BTreeSet<Vec<u8>> {
-        let paths = self
-            .files
-            .iter()
-            .map(|input| &input.path)
-            .chain(&self.directories);
-        let inner = paths.filter_map(|path| path.strip_prefix(WORK_PLACE)?.strip_prefix(b"/"));
-        inner
-            .filter_map(|path| path.split(|byte| *byte == b'/').next())
-            .map(<[u8]>::to_vec)
-            .collect()
+    /// The inputs in the working directory, each with its path in there.
+    pub(super) fn in_work(&self) -> impl Iterator<Item = (&[u8], &InputFile)> {
+        self.files.iter().filter_map(|input| {
+            let inner = as_path(&input.path)
+                .strip_prefix(as_path(WORK_PLACE))
+                .ok()?;
+            Some((inner.as_os_str().as_bytes(), input))
+        })
     }
 }
 
@@ -63,7 +58,6 @@ impl Stager {
     pub(super) fn job_layout(
         &self,
         job: &JobDetails,
-        level: SandboxLevel,
     ) -> Result<(InputLayout, StagedJob), InputError> {
         let mut staged = StagedJob {
             modified: (SEALED_AT.as_secs() as i64).into(),
@@ -71,9 +65,7 @@ impl Stager {
         };
 
         let mut files = Vec::new();
-        let is_seen =
-            |input: &InputFile| level != SandboxLevel::None || !input.path.starts_with(ROOT_PATH);
-        for input in stored_inputs(job).filter(is_seen) {
+        for input in stored_inputs(job) {
             if input.is_tree {
                 self.check_tree(job, &input)
                     .map_err(|error| error.about(input.address))?;
@@ -86,10 +78,6 @@ impl Stager {
             if input.is_tree && input.path == WORK_PLACE {
                 let tree = self.decode_tree(&input)?;
                 let entries = tree.entries();
-                staged.names.extend(
-                    tree.children(&entries[0])
-                        .map(|at| tree.name(&entries[at]).to_vec()),
-                );
                 staged.modified = just_after(
                     entries
                         .iter()
@@ -103,10 +91,8 @@ impl Stager {
             }
         }
 
-        files.extend(self.result_files(job, None)?.into_iter().filter(is_seen));
-        let layout = InputLayout::new(job, files);
-        staged.names.extend(layout.names());
-        Ok((layout, staged))
+        files.extend(self.result_files(job, None)?);
+        Ok((InputLayout::new(job, files), staged))
     }
 
     fn decode_tree(&self, input: &InputFile) -> Result<Tree<Vec<u8>>, InputError> {

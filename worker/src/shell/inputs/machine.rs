@@ -3,24 +3,27 @@
 
 use std::path::{Path, PathBuf};
 
-use wire::SandboxLevel;
-use wire::job::{JobSpec, MountKind, SystemPython, as_path, is_system_software};
+use wire::job::{JobSpec, SystemPython, as_path, is_system_software};
 
 /// Why this machine cannot run the software of a job.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Unfit {
     #[error("its software is built for {needed}, but this worker has {own} processors")]
     Architecture { needed: String, own: &'static str },
-    #[error("{} is not on this worker, and cannot be mounted without a sandbox", .0.display())]
-    MissingDirectory(PathBuf),
+    #[error(
+        "this worker does not have your {}, and cannot mount it without a sandbox. Move it into \
+         your folder, or install the same file on the worker",
+        .0.display()
+    )]
+    OtherFile(PathBuf),
     #[error(
         "its venv needs Python {needed}, but {found}. Use an environment with its own Python, such as conda's"
     )]
     Python { needed: String, found: String },
 }
 
-/// Returns why the job cannot run here. If it can, returns a note for its user, if there is one.
-pub(super) fn check(spec: &JobSpec, level: SandboxLevel) -> Result<Option<String>, Unfit> {
+/// Returns why the job cannot run here.
+pub(super) fn check(spec: &JobSpec) -> Result<(), Unfit> {
     let project = &spec.project;
     let own = std::env::consts::ARCH;
     if let Some(other) = project
@@ -33,28 +36,7 @@ pub(super) fn check(spec: &JobSpec, level: SandboxLevel) -> Result<Option<String
             own,
         });
     }
-    project.interpreters.iter().try_for_each(check_python)?;
-    if level != SandboxLevel::None {
-        return Ok(None);
-    }
-
-    let mut paths = Vec::new();
-    for mount in project
-        .mounts
-        .iter()
-        .filter(|mount| mount.kind != MountKind::Folder)
-    {
-        if !mount.path().is_dir() {
-            return Err(Unfit::MissingDirectory(mount.path().to_owned()));
-        }
-        paths.push(mount.path().display().to_string());
-    }
-    Ok((!paths.is_empty()).then(|| {
-        format!(
-            "without a sandbox, the program used the worker's own {}",
-            paths.join(", ")
-        )
-    }))
+    project.interpreters.iter().try_for_each(check_python)
 }
 
 fn check_python(python: &SystemPython) -> Result<(), Unfit> {
@@ -109,9 +91,6 @@ mod tests {
     fn another_processor_does_not_fit() {
         let mut spec = JobSpec::default();
         spec.project.architecture = Some("m68k".into());
-        assert!(
-            check(&spec, SandboxLevel::Full)
-                .is_err_and(|why| why.to_string().contains("built for m68k"))
-        );
+        assert!(check(&spec).is_err_and(|why| why.to_string().contains("built for m68k")));
     }
 }

@@ -4,62 +4,50 @@
 //! some files directly, without the worker's checks. Therefore, when a run ends, the shell first
 //! checks whether the run may have missed an input or read wrong data.
 
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use content::LocalIdentity;
+use rustix::process::geteuid;
 use sandbox::SlotEvent;
+use wire::abilities::{Ability, Lack};
 
 use super::cache::Cache;
-use crate::config::Config;
 use crate::core::{Disturbance, Event, SlotIndex};
 use crate::mount::{Missed, Mount, MountSettings};
-use crate::shell::{Shell, ShellError};
+use crate::shell::{Shell, ShellError, Startup, lacks};
 use crate::supply::Supplier;
 
-/// Mounts the input file system. Returns `None` if inputs must be written out instead.
-pub(crate) fn mount(
-    config: &Config,
-    identity: &LocalIdentity,
+/// Where root mounts inputs, unless the settings say otherwise.
+const MOUNT_DIR: &str = "/run/ziggurat";
+
+/// Mounts the input file system. Without it, inputs must be written out.
+pub(super) fn mount(
+    startup: &Startup<'_>,
     cache: &Arc<Cache>,
     supplier: &Supplier,
-    gate: &Arc<Mutex<()>>,
-) -> Option<Arc<Mount>> {
-    let Some(dir) = config.mount_dir.clone().or_else(runtime_dir) else {
-        tracing::warn!(
-            "inputs are written out, not mounted: set mount_dir or $XDG_RUNTIME_DIR, or run as root"
-        );
-        return None;
-    };
+) -> Result<Arc<Mount>, Lack> {
+    let config = startup.config;
+    if !config.fuse {
+        return Err(lacks::turned_off(Ability::Mount, "fuse"));
+    }
 
+    let dir = match &config.mount_dir {
+        _ if !geteuid().is_root() => startup.directory.mounts(),
+        Some(dir) => dir.clone(),
+        None => MOUNT_DIR.into(),
+    };
     let settings = MountSettings {
-        node: identity.node,
-        boot: identity.boot.0,
+        node: startup.ourselves.node,
+        boot: startup.ourselves.boot.0,
         dir,
         mtime_s: content::SEALED_AT.as_secs() as i64,
         read_timeout: config.read_timeout,
-        gate: gate.clone(),
+        gate: startup.gate.clone(),
     };
-    match Mount::open(settings, cache.clone(), supplier.clone()) {
-        Ok(mount) => {
-            tracing::info!(path = %mount.path().display(), "inputs are mounted");
-            Some(Arc::new(mount))
-        }
-        Err(error) => {
-            tracing::warn!(%error, "inputs are written out, not mounted");
-            None
-        }
-    }
-}
 
-/// Directory for runtime files of this user.
-fn runtime_dir() -> Option<PathBuf> {
-    let base = if rustix::process::geteuid().is_root() {
-        Some("/run".into())
-    } else {
-        std::env::var_os("XDG_RUNTIME_DIR")
-    };
-    base.map(|base| PathBuf::from(base).join("ziggurat"))
+    let mount = Mount::open(settings, cache.clone(), supplier.clone())
+        .map_err(|error| lacks::failed(Ability::Mount, error))?;
+    tracing::info!(path = %mount.path().display(), "inputs are mounted");
+    Ok(Arc::new(mount))
 }
 
 /// Unmounts when the worker exits, for whatever reason.

@@ -4,7 +4,6 @@
 //! Inputs are stored in the cache, which verifies them, and the mount shows them from there.
 //! Without a mount, they are copied to the job's directory.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::sync::{Arc, Mutex};
@@ -15,11 +14,12 @@ use node::channel;
 use node::channel::Outbox;
 use node::disk::free_bytes;
 use node::remove::remove_tree;
+use sandbox::SharedInputs;
 use wire::array_results::ArrayResults;
-use wire::job::CacheMark;
+use wire::job::{CacheMark, as_path};
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::tree::{EntryTime, SIZE_MAX, Tree, TreeFile};
-use wire::{Duration, FileAddress, FileId, Hash, JobId, SandboxLevel};
+use wire::{Duration, FileAddress, FileId, Hash, JobId};
 
 use super::cache::Cache;
 use super::keys::JobKeys;
@@ -34,10 +34,11 @@ use crate::listing::Listing;
 use crate::mount::{
     AWAITED_SIZE_MAX, Content, InputKind, InputTree, Mount, PublishedInput, TreeBytes,
 };
-use crate::shell::directory::{Directory, HELD_ENTRIES_MAX, held_by_tree};
+use crate::shell::directory::{Directory, HELD_ENTRIES_MAX, WORK_PLACE, held_by_tree};
 use crate::shell::disk::mebibytes;
-use crate::shell::runs::chunk_run::ChunkRun;
+use crate::shell::runs::chunk_run::{ChunkRun, shows_inputs};
 use crate::shell::runs::images::Images;
+use crate::shell::runs::isolation::{Isolation, WorkLayer};
 use crate::shell::runs::program::program_name;
 use crate::shell::runs::user::UserRules;
 use crate::shell::storage::StorageList;
@@ -59,11 +60,11 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
 /// An order to the stager threads.
 pub(crate) enum StageOrder {
-    /// Prepare the files that all runs of a job share. They run at this sandbox level.
-    Job(Arc<JobDetails>, SandboxLevel),
+    /// Prepare the files that all runs of a job share.
+    Job(Arc<JobDetails>, Isolation),
     /// Prepare the files of a run: its row, its own inputs, the files left by earlier attempts, and
     /// its secrets.
-    Run(Box<ChunkRun>),
+    Run(Box<ChunkRun>, Isolation),
 }
 
 /// The result of staging a job, or the files for a run.
@@ -86,8 +87,10 @@ pub(crate) enum StagedFiles {
 /// What the runs of a job need to know about its files.
 #[derive(Debug, Default)]
 pub(crate) struct StagedJob {
-    /// The names of the inputs in the working directory.
-    pub(crate) names: BTreeSet<Vec<u8>>,
+    /// Bytes that a copy of the inputs in the working directory takes, if its runs have copies.
+    pub(crate) copy_size: u64,
+    /// Set if programs could change the inputs that all chunks share.
+    pub(crate) shared_inputs: Option<SharedInputs>,
     /// The files of single chunks.
     pub(super) chunk_files: Option<Tree<Vec<u8>>>,
     /// The modification time of inputs that have none of their own.
@@ -96,8 +99,15 @@ pub(crate) struct StagedJob {
     pub(super) keys: Option<JobKeys>,
     /// Why this machine cannot run the job's software.
     pub(crate) unfit: Option<Unfit>,
-    /// A message for the standard error of each run.
-    pub(crate) note: Option<String>,
+}
+
+impl StagedJob {
+    fn unfit(why: Unfit) -> Self {
+        Self {
+            unfit: Some(why),
+            ..Self::default()
+        }
+    }
 }
 
 /// The data that all stager threads share.
@@ -120,6 +130,8 @@ pub(crate) struct StagingContext {
     pub(crate) timeout: Duration,
     /// With less free space, the disk counts as full.
     pub(crate) free_bytes_min: u64,
+    /// True if a copy of a file in the scratch directory takes no space.
+    pub(crate) has_reflinks: bool,
     /// See `SlotPool`.
     pub(crate) gate: Arc<Mutex<()>>,
 }
@@ -145,17 +157,23 @@ impl StagingContext {
                     };
                     while let Ok(order) = waiting.recv() {
                         let (job, inputs, run, result) = match order {
-                            StageOrder::Job(job, level) => (
+                            StageOrder::Job(job, isolation) => (
                                 job.id,
                                 job.id,
                                 None,
-                                stager.run(&job, level).map(Arc::new).map(StagedFiles::Job),
+                                stager
+                                    .run(&job, isolation)
+                                    .map(Arc::new)
+                                    .map(StagedFiles::Job),
                             ),
-                            StageOrder::Run(run) => (
+                            StageOrder::Run(run, isolation) => (
                                 run.job.id,
                                 run.inputs,
                                 Some(run.id),
-                                stager.prepare(*run).map(Box::new).map(StagedFiles::Run),
+                                stager
+                                    .prepare(*run, isolation)
+                                    .map(Box::new)
+                                    .map(StagedFiles::Run),
                             ),
                         };
                         if result
@@ -212,26 +230,20 @@ pub(crate) struct InputFile {
 
 impl Stager {
     /// Stages a job. The error says what could not be fetched.
-    fn run(&mut self, job: &JobDetails, level: SandboxLevel) -> Result<StagedJob, InputError> {
+    fn run(&mut self, job: &JobDetails, isolation: Isolation) -> Result<StagedJob, InputError> {
         self.job = job.id;
         let directory = self.context.directory.job(job.id);
         // An earlier attempt may have been interrupted.
         let created = remove_tree(&directory).and_then(|()| fs::create_dir(&directory));
         created.map_err(|error| InputError::temporary(error).about(directory.display()))?;
 
-        let note = match machine::check(&job.spec, level) {
-            Ok(note) => note,
-            Err(why) => {
-                return Ok(StagedJob {
-                    unfit: Some(why),
-                    ..StagedJob::default()
-                });
-            }
-        };
+        if let Err(why) = machine::check(&job.spec) {
+            return Ok(StagedJob::unfit(why));
+        }
 
         // Submitting the job may have stored a damaged input again.
         self.context.supplier.retry_damaged();
-        let (layout, mut staged) = self.job_layout(job, level)?;
+        let (mut layout, mut staged) = self.job_layout(job)?;
         staged.keys = job
             .spec
             .cache
@@ -239,16 +251,25 @@ impl Stager {
             .map(|cache| self.job_keys(job, cache, &layout))
             .transpose()?;
 
-        self.show(job, layout, &staged, None)?;
+        if !isolation.is_confined()
+            && let Some(why) = self.unconfine(&job.spec.project, &mut layout)?
+        {
+            return Ok(StagedJob::unfit(why));
+        }
+
+        staged.copy_size = self.copy_size(&layout, isolation)?;
+        staged.shared_inputs = self.show(job, layout, &staged, isolation, None)?;
+        self.check_room_for_copy(staged.copy_size)?;
+
         self.write_program(job)
             .map_err(|error| error.about("the program"))?;
         self.unpack_image(job)
             .map_err(|error| error.about("the image"))?;
-        Ok(StagedJob { note, ..staged })
+        Ok(staged)
     }
 
     /// Prepares the files of a run.
-    fn prepare(&mut self, mut run: ChunkRun) -> Result<ChunkRun, InputError> {
+    fn prepare(&mut self, mut run: ChunkRun, isolation: Isolation) -> Result<ChunkRun, InputError> {
         self.job = run.inputs;
         run.row = self.row(&run).map_err(|error| error.about("the table"))?;
         let layout = run
@@ -272,9 +293,18 @@ impl Stager {
             }
         }
 
-        if let Some(layout) = layout {
-            run.own_names = layout.names();
-            self.show(&run.job, layout, &run.staged, Some(run.job.id))?;
+        if let Some(mut layout) = layout {
+            if !isolation.is_confined()
+                && let Some(why) = self.unconfine(&run.job.spec.project, &mut layout)?
+            {
+                return Err(InputError::lasting(why));
+            }
+
+            run.own_paths = layout.in_work().map(|(path, _)| path.to_vec()).collect();
+            run.own_copy_size = self.copy_size(&layout, isolation)?;
+            let base = Some(run.job.id);
+            let shared = self.show(&run.job, layout, &run.staged, isolation, base)?;
+            run.shared_inputs.extend(shared);
         }
         if let Some(service) = &run.job.additions.service {
             volumes::provide(&self.context.directory, run.job.id, service)?;
@@ -300,14 +330,16 @@ impl Stager {
         Ok(run)
     }
 
-    /// Makes inputs available under the id `self.job`, on top of those of `base`.
+    /// Makes inputs available under the id `self.job`, on top of those of `base`. Returns their
+    /// state if programs could change them.
     fn show(
         &self,
         job: &JobDetails,
         mut layout: InputLayout,
         staged: &StagedJob,
+        isolation: Isolation,
         base: Option<JobId>,
-    ) -> Result<(), InputError> {
+    ) -> Result<Option<SharedInputs>, InputError> {
         // An input replaces what those above it have at its path.
         layout
             .files
@@ -315,10 +347,23 @@ impl Stager {
         for input in &mut layout.files {
             input.modified.get_or_insert(staged.modified);
         }
-        match &self.context.mount {
-            Some(mount) => self.publish(job, layout, base, mount),
-            None => self.write_out(job, &layout, base),
+
+        if let Some(mount) = &self.context.mount {
+            if isolation.layer == WorkLayer::Copies {
+                self.fetch_ahead(layout.in_work().map(|(_, input)| input))?;
+            }
+            self.publish(job, layout, base, mount)?;
+            return Ok(None);
         }
+
+        self.write_out(job, &layout, base)?;
+        if isolation.is_confined() || !shows_inputs(job) {
+            return Ok(None);
+        }
+        let written = self.context.directory.staged_files(self.job);
+        Ok(Some(SharedInputs::record(
+            &written.join(as_path(WORK_PLACE)),
+        )?))
     }
 
     /// Refuses a stored tree or listing that names files which the job's owner may not read. Anyone
@@ -556,7 +601,7 @@ impl Stager {
 
     /// Waits until the cache has the required part of the file, and returns the length of the whole
     /// file.
-    fn fetch(
+    pub(super) fn fetch(
         &self,
         file: FileId,
         hash: Option<Hash>,
@@ -660,7 +705,7 @@ fn program_time() -> EntryTime {
 }
 
 /// Takes `bytes` from the budget if it has so many.
-fn spend(budget: &mut u64, bytes: u64) -> bool {
+pub(super) fn spend(budget: &mut u64, bytes: u64) -> bool {
     let is_covered = bytes <= *budget;
     if is_covered {
         *budget -= bytes;

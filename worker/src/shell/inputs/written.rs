@@ -152,6 +152,8 @@ impl Stager {
         }
         // Each file passes through the cache.
         self.check_room("the inputs need", total.saturating_add(largest))?;
+        self.fetch_ahead(files.iter().copied())?;
+
         let root = DirectoryHandle::open(staged)?;
         for (input, tree) in files.iter().zip(trees) {
             clear_way(staged, &input.path)?;
@@ -171,7 +173,7 @@ impl Stager {
 
     /// Reads an input that is a tree. If it is the listing of an array's results, returns the
     /// listing too.
-    fn whole_tree(
+    pub(super) fn whole_tree(
         &self,
         input: &InputFile,
     ) -> Result<(Tree<Vec<u8>>, Option<Listing>), InputError> {
@@ -209,7 +211,7 @@ impl Stager {
     }
 
     fn write_input(&self, input: &InputFile, to: &DirectoryEntry) -> Result<(), InputError> {
-        let (mode, modified) = (input.mode | 0o600, input.modified.unwrap_or_default());
+        let (mode, modified) = (input.mode | 0o400, input.modified.unwrap_or_default());
         if input.file_length == Some(0) {
             return Ok(self.write_file(to, mode, modified, |_| Ok(()))?);
         }

@@ -14,14 +14,13 @@ use std::sync::Arc;
 use node::remove::metadata;
 use sandbox::directory_state::{DirState, directory_state};
 use sandbox::{NulByte, PackOrder, PackScope, WorkingDirectory, c_path, c_string};
-use wire::SandboxLevel;
 
 use super::outbox::{Piece, READ_SIZE_MAX, RunOutputs};
 use crate::core::{Disturbance, Event, Parcel, SlotIndex, Take};
 use crate::shell::directory::Directory;
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::current_run::CurrentRun;
-use crate::shell::runs::program::links_inputs;
+use crate::shell::runs::isolation::WorkLayer;
 use crate::shell::{Pending, Shell};
 
 /// Memory limit for small unconfirmed outputs, in bytes. Further outputs stay on disk.
@@ -220,7 +219,9 @@ pub(crate) fn scope_of(
         let is_declared = !current.run.job.spec.outputs.patterns.is_empty();
         is_declared || !is_untouched && directories.iter().any(|name| has_something(slot, name))
     };
-    (scope != PackScope::ErrorFile && has_files() || has_error_file()).then_some(scope)
+    let has_checks = !current.run.shared_inputs.is_empty();
+    let needs_packer = scope != PackScope::ErrorFile && has_files() || has_checks;
+    (needs_packer || has_error_file()).then_some(scope)
 }
 
 /// True unless this directory in `/zg` is empty or gone.
@@ -246,15 +247,7 @@ pub(crate) fn pack_order(
         Some(foreign) => WorkingDirectory::Machine(c_path(foreign)?),
     };
 
-    let has_links = links_inputs(
-        current.level != SandboxLevel::None,
-        current.image.as_deref(),
-    );
-    let input_links = has_links
-        .then(|| current.run.input_names())
-        .into_iter()
-        .flatten()
-        .map(c_string);
+    let view = current.isolation.view(slot);
     let inputs = current
         .run
         .has_inputs()
@@ -284,7 +277,9 @@ pub(crate) fn pack_order(
             .folder_paths()
             .map(c_path)
             .collect::<Result<_, _>>()?,
-        input_links: input_links.collect::<Result<_, _>>()?,
+        has_copies: current.isolation.layer == WorkLayer::Copies,
+        view: view.as_deref().map(c_path).transpose()?,
+        shared_inputs: current.run.shared_inputs.clone(),
         objects: current
             .run
             .object_paths()

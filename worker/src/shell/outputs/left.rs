@@ -25,6 +25,7 @@ use crate::core::{COLLECT_TIME_MAX, JobDetails, LeftRun, Take};
 use crate::shell::directory::Directory;
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::current_run::CurrentRun;
+use crate::shell::runs::isolation::{Isolation, WorkLayer};
 
 /// The file that names the run of a slot.
 #[derive(Debug)]
@@ -47,6 +48,8 @@ struct WrittenRun {
     outputs: JobOutputs,
     #[bilrost(7)]
     ids: Option<Credentials>,
+    #[bilrost(8)]
+    has_copies: bool,
 }
 
 impl RunRecord {
@@ -73,6 +76,7 @@ impl RunRecord {
             started_at,
             outputs,
             ids: current.ids.clone(),
+            has_copies: current.isolation.layer == WorkLayer::Copies,
         };
         let mut to = Writer::new();
         to.raw(&[1]).string(&written.to_record());
@@ -101,6 +105,7 @@ fn read(slot: &Path, number: u64) -> Result<Option<(CurrentRun, WallTime)>, Deco
         started_at,
         outputs,
         ids,
+        has_copies,
     } = Record::from_record(from.string()?)?;
     let take = Some(Take::of_failed(outputs.keep));
     let spec = JobSpec {
@@ -114,13 +119,17 @@ fn read(slot: &Path, number: u64) -> Result<Option<(CurrentRun, WallTime)>, Deco
         chunk,
         attempt,
     );
+    let mut isolation = Isolation::NONE;
+    if has_copies {
+        isolation.layer = WorkLayer::Copies;
+    }
 
     Ok(Some((
         CurrentRun {
             ids,
             take,
             note,
-            ..CurrentRun::new(run, SandboxLevel::None)
+            ..CurrentRun::new(run, isolation)
         },
         started_at,
     )))
@@ -208,6 +217,7 @@ fn pack(slot: &Path, order: PackOrder) -> io::Result<()> {
         hidden: Vec::new(),
         is_foreign: false,
         group: Vec::new(),
+        namespaces: None,
     };
     let mut link = SlotLink::spawn(Path::new(WORKER_EXECUTABLE), settings)?;
     let number = order.number;

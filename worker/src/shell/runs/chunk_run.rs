@@ -1,13 +1,12 @@
 //! One run of a chunk, and the values and paths that follow from its job and its row.
 
-use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use content::PathPattern;
-use sandbox::{SLOT, ShownDirectory, c_path, c_string};
+use sandbox::{SLOT, SharedInputs, ShownDirectory, c_path, c_string};
 use wire::job::{
     ChunkValues, MountKind, PlaceholderValues, RESERVED_PATH, ROOT_PATH, TableRow, WORK_DIRECTORY,
     as_path,
@@ -47,8 +46,12 @@ pub(crate) struct ChunkRun {
     pub(crate) node: Arc<str>,
     pub(crate) row: TableRow,
     pub(crate) staged: Arc<StagedJob>,
-    /// The names in the working directory of the inputs that only this chunk has.
-    pub(crate) own_names: BTreeSet<Vec<u8>>,
+    /// The paths in the working directory of the inputs that only this chunk has.
+    pub(crate) own_paths: Vec<Vec<u8>>,
+    /// Bytes that a copy of those inputs takes, if the run has copies.
+    pub(crate) own_copy_size: u64,
+    /// The directories of its inputs that programs could change.
+    pub(crate) shared_inputs: Vec<SharedInputs>,
     /// Set if its job is cached.
     pub(crate) keyed: Option<KeyedRun>,
     /// Set if its job has secrets.
@@ -76,7 +79,9 @@ impl ChunkRun {
             node: "".into(),
             row: TableRow::default(),
             staged: Arc::default(),
-            own_names: BTreeSet::new(),
+            own_paths: Vec::new(),
+            own_copy_size: 0,
+            shared_inputs: Vec::new(),
             keyed: None,
             proof: None,
             secrets: SecretValues::new(),
@@ -88,27 +93,9 @@ impl ChunkRun {
         self.job.spec.array.number(self.chunk)
     }
 
-    /// The names of the inputs in the working directory.
-    pub(crate) fn input_names(&self) -> BTreeSet<Vec<u8>> {
-        self.staged.names.union(&self.own_names).cloned().collect()
-    }
-
-    /// True if programs find input files in their working directory, or in a mount.
+    /// See `shows_inputs`.
     pub(crate) fn has_inputs(&self) -> bool {
-        let JobDetails { spec, inputs, .. } = &*self.job;
-        let is_visible = |position: usize| {
-            let is_reserved = spec
-                .inputs
-                .files
-                .get(position)
-                .is_some_and(|input| input.path.starts_with(RESERVED_PATH));
-            !is_reserved
-                && ![spec.inputs.program, spec.inputs.image].contains(&Some(position as u32))
-        };
-        !spec.inputs.results.is_empty()
-            || !spec.project.chunk_inputs.is_empty()
-            || self.places().is_some()
-            || (0..inputs.len()).any(is_visible)
+        shows_inputs(&self.job)
     }
 
     /// See `SlotNeeds::places`.
@@ -125,6 +112,19 @@ impl ChunkRun {
         (!paths.is_empty()).then(|| {
             content::hash_bytes(&[paths.join(&0), vec![spec.host.host_tmp.into()]].concat())
         })
+    }
+
+    /// Returns the path at which the program finds a file of the user's machine. Without a sandbox,
+    /// the folder has moved. `zg` is the slot's directory as the program sees it.
+    pub(super) fn relocated(&self, path: &[u8], zg: &Path) -> Vec<u8> {
+        match self.job.spec.project.in_folder(as_path(path)) {
+            Some(inner) if zg != Path::new(SLOT) => {
+                let work = zg.join("work");
+                let moved: PathBuf = work.iter().chain(inner).collect();
+                moved.into_os_string().into_encoded_bytes()
+            }
+            Some(_) | None => path.to_vec(),
+        }
     }
 
     /// The working directory, if it appears at the path that it has on the user's machine. `zg` is
@@ -283,6 +283,25 @@ impl ChunkRun {
             .unwrap_or_default();
         Ok(Path::new(OsStr::from_bytes(submit_dir)).join(OsStr::from_bytes(&path)))
     }
+}
+
+/// True if the programs of a job find input files in their working directory, or in a mount.
+pub(crate) fn shows_inputs(job: &JobDetails) -> bool {
+    let JobDetails { spec, inputs, .. } = job;
+    let is_visible = |position: usize| {
+        let is_reserved = spec
+            .inputs
+            .files
+            .get(position)
+            .is_some_and(|input| input.path.starts_with(RESERVED_PATH));
+        !is_reserved && ![spec.inputs.program, spec.inputs.image].contains(&Some(position as u32))
+    };
+
+    !spec.inputs.results.is_empty()
+        || !spec.project.chunk_inputs.is_empty()
+        || spec.project.folder.is_some()
+        || !spec.project.mounts.is_empty()
+        || (0..inputs.len()).any(is_visible)
 }
 
 /// Returns the working directory, as the program sees it. `zg` is the slot's directory.

@@ -18,6 +18,7 @@ use sandbox::{
     WORKER_EXECUTABLE, WORKER_NAME, c_path, c_string,
 };
 use serde_json::Value;
+use wire::job::as_path;
 
 use super::chunk_run::ChunkRun;
 use super::error::{FileError, NoRuntime, ProgramError, UnusableImage};
@@ -124,12 +125,17 @@ impl UnpackedImage {
         start: &StartProgram,
         slot: &Path,
     ) -> Result<Vec<BindMount>, ProgramError> {
-        // With inputs, crun starts with an overlay mounted here; see `sandbox::container`.
-        let zg = if start.inputs.is_none() || self.has_engine() {
-            slot.join("zg")
-        } else {
-            slot.join(CONTAINER).join("zg")
+        // With inputs, crun starts with an overlay mounted in the container's directory; see
+        // `sandbox::container`.
+        let view = start.view.as_ref().map(|view| as_path(view.as_bytes()));
+        let zg = match view {
+            Some(view) => view.to_owned(),
+            None if start.inputs.is_none() || start.copy.is_some() => slot.join("zg"),
+            None => slot.join(CONTAINER).join("zg"),
         };
+        // An engine that does not see the view would take its empty mount point, but it fails here.
+        let tmp = view.map_or_else(|| slot.join("zg/tmp"), |view| view.join("tmp"));
+
         let mut mounts = vec![
             BindMount {
                 source: text(zg)?,
@@ -137,7 +143,7 @@ impl UnpackedImage {
                 is_writable: true,
             },
             BindMount {
-                source: text(slot.join("zg/tmp"))?,
+                source: text(tmp)?,
                 path: "/tmp".into(),
                 is_writable: true,
             },
@@ -620,7 +626,7 @@ mod tests {
             ..StartProgram::default()
         };
         let unpacked = images.at(file).expect("known");
-        let directory = Directory::open(dir.path()).expect("we own it");
+        let directory = Directory::open(dir.path(), dir.path()).expect("we own it");
         let run = ChunkRun::new(
             1,
             Arc::new(crate::core::JobDetails::of_spec(

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use image::Port;
 use sandbox::Credentials;
-use wire::SandboxLevel;
 
 use super::chunk_run::ChunkRun;
 use super::images::UnpackedImage;
+use super::isolation::Isolation;
 use crate::core::Take;
 
 /// The run that occupies a slot.
@@ -40,8 +40,9 @@ pub(crate) struct CurrentRun {
     pub(crate) has_started: bool,
     /// Which mount has its inputs; see `Mount::current`.
     pub(crate) mount: Option<u64>,
-    /// The sandbox level of the program.
-    pub(crate) level: SandboxLevel,
+    pub(crate) isolation: Isolation,
+    /// Bytes that its copier has to write, until its program has started.
+    pub(crate) bytes_being_copied: u64,
     /// The CPUs that it may use.
     pub(crate) cpus: Vec<u32>,
     /// See `StartProgram::lease_end`.
@@ -55,7 +56,7 @@ pub(crate) struct CurrentRun {
 }
 
 impl CurrentRun {
-    pub(crate) fn new(run: ChunkRun, level: SandboxLevel) -> Self {
+    pub(crate) fn new(run: ChunkRun, isolation: Isolation) -> Self {
         Self {
             run,
             ids: None,
@@ -70,7 +71,8 @@ impl CurrentRun {
             overfull: None,
             has_started: false,
             mount: None,
-            level,
+            isolation,
+            bytes_being_copied: 0,
             cpus: Vec::new(),
             lease_end: None,
             saved: (0, 0),

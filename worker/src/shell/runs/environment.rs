@@ -77,7 +77,10 @@ impl BaseEnvironment {
         let mut variables = self.defaults(run, zg, image);
 
         for (name, value) in &spec.command.environment {
-            variables.set(name, value);
+            // The value may be a list of paths, as in `PYTHONPATH`.
+            let parts = value.split(|byte| *byte == b':');
+            let parts: Vec<_> = parts.map(|part| run.relocated(part, zg)).collect();
+            variables.set(name, &parts.join(&b':'));
         }
         for (name, value) in &run.secrets {
             variables.set(name.as_bytes(), &value.0);
@@ -89,7 +92,7 @@ impl BaseEnvironment {
             .rev()
             .filter(|mount| mount.kind == MountKind::Prefix)
         {
-            variables.search_first(&[&prefix.path[..], b"/bin"].concat());
+            variables.search_first(&run.relocated(&[&prefix.path[..], b"/bin"].concat(), zg));
         }
 
         // These come after the job's variables, so that it cannot override them.

@@ -21,8 +21,18 @@ pub(crate) enum ProgramError {
     Placeholder(#[from] PlaceholderError),
     #[error("the command is empty")]
     EmptyCommand,
-    #[error("cannot link the inputs: {0}")]
-    LinkInputs(io::Error),
+    #[error(
+        "its command names {}, but this worker has no sandbox, so the folder is at another path. \
+         Use paths relative to the folder",
+        .0.display()
+    )]
+    NamesFolder(PathBuf),
+    #[error(
+        "its command has '..', but this worker has no sandbox, so the folder is at another path. \
+         Name {} by its absolute path",
+        .0.display()
+    )]
+    LeavesFolder(PathBuf),
     #[error(transparent)]
     NoRuntime(#[from] NoRuntime),
     #[error("cannot use the image: {0}")]

@@ -3,15 +3,18 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use sandbox::overlay::remove_view;
 use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError, StartProgram};
 use wire::Duration;
-use wire::{JobId, SandboxLevel};
+use wire::JobId;
 
 use super::chunk_run::{ChunkRun, working_directory};
 use super::container;
+use super::copies::SlotCopy;
 use super::current_run::CurrentRun;
 use super::images::UnpackedImage;
-use super::program::{SlotPlace, zg_directory};
+use super::isolation::{Isolation, WorkLayer};
+use super::program::SlotPlace;
 use super::slots::{CommandError, SlotNeeds};
 use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
 use crate::shell::inputs::stage::StageOrder;
@@ -41,21 +44,23 @@ impl Shell {
             run.inputs = JobId::now();
         }
 
+        let isolation = self.runs.isolation_of(&run.job);
         let slot = self.runs.slots.open(index, &self.directory);
         // It may have been sold before a restart with other settings.
         if run.job.is_foreign && !self.runs.isolates {
-            slot.current = Some(CurrentRun::new(run, self.runs.level));
+            slot.current = Some(CurrentRun::new(run, isolation));
             return self.give_up(index, NOT_FOR_SALE.to_owned());
         }
         if let Some(why) = self.inputs.stage_failures.get(&run.job.id).cloned() {
-            slot.current = Some(CurrentRun::new(run, self.runs.level));
+            slot.current = Some(CurrentRun::new(run, isolation));
             return self.give_up(index, format!("cannot fetch the inputs: {why}"));
         }
         if let Some(staged) = self.inputs.staged_jobs.get(&run.job.id) {
             run.staged = staged.clone();
+            run.shared_inputs.extend(staged.shared_inputs.clone());
         }
         if let Some(why) = run.staged.unfit.clone() {
-            slot.current = Some(CurrentRun::new(run, self.runs.level));
+            slot.current = Some(CurrentRun::new(run, isolation));
             return self.give_up(index, format!("cannot run the program: {why}"));
         }
 
@@ -73,12 +78,7 @@ impl Shell {
                 .at(run.job.inputs[position as usize])
                 .expect("the image of a staged job is unpacked")
         });
-        let level = if run.job.spec.host.no_sandbox || image.is_some() {
-            SandboxLevel::None
-        } else {
-            self.runs.level
-        };
-        let foreign_directory = foreign_directory(&run, &slot.path, level, image.as_deref());
+        let foreign_directory = foreign_directory(&run, &slot.path, isolation, image.as_deref());
 
         let has_secrets = !run.job.spec.command.secrets.is_empty();
         run.proof = has_secrets.then(|| self.core.proof_for(index)).flatten();
@@ -88,18 +88,16 @@ impl Shell {
             || run.job.spec.cache.is_some()
             || has_secrets;
         let may_have_previous = run.attempt > 1 && self.inputs.has_masters;
-        let order =
-            (needs_files || may_have_previous).then(|| StageOrder::Run(Box::new(run.clone())));
+        let order = (needs_files || may_have_previous)
+            .then(|| StageOrder::Run(Box::new(run.clone()), isolation));
         let is_staging = order.is_some();
-        let note = run.staged.note.clone();
         let current = CurrentRun {
             image,
             foreign_directory,
-            note,
             cpus,
             lease_end,
             is_staging,
-            ..CurrentRun::new(run, level)
+            ..CurrentRun::new(run, isolation)
         };
         self.runs.slots.at(index).current = Some(current);
         let Some(order) = order else {
@@ -191,6 +189,12 @@ impl Shell {
             );
         }
 
+        let slot = self.runs.slots.at(index);
+        let run = &slot.current.as_ref().expect("the slot has a run").run;
+        if slot.copy.as_ref().is_some_and(|copy| !copy.serves(run)) {
+            slot.forget_copy();
+        }
+
         match self.runs.slots.make_ready(index, needs, &mut self.sweeper) {
             Ok(true) => {}
             Ok(false) => {
@@ -218,6 +222,11 @@ impl Shell {
             return self.give_up(index, why.to_string());
         }
 
+        let has_copies = self.runs.slots.current(index).isolation.layer == WorkLayer::Copies;
+        if has_copies && !self.make_room_for_copy(index) {
+            let why = "the program was not started: the disk had no room for a copy of its inputs";
+            return self.start_failed(index, StartTrouble::SlotNotReady, why.to_owned());
+        }
         self.send_start(index);
     }
 
@@ -225,11 +234,14 @@ impl Shell {
     fn send_start(&mut self, index: SlotIndex) {
         let slot = self.runs.slots.at(index);
         let current = slot.current.as_ref().expect("the slot has a run");
+        let has_copies = current.isolation.layer == WorkLayer::Copies;
+        let copy = has_copies.then(|| SlotCopy::of(&current.run));
         let place = SlotPlace {
             path: &slot.path,
-            has_sandbox: current.level != SandboxLevel::None,
+            isolation: current.isolation,
             changes: slot.changes,
             cpus: &current.cpus,
+            copy: copy.as_ref().map(|copy| copy.order(slot.copy.as_ref())),
             output_size_max: self.outputs.limits.size_max,
         };
         let start = match self.runs.environment.start(
@@ -244,6 +256,15 @@ impl Shell {
             },
             Err(why) => return self.give_up(index, format!("cannot run the program: {why}")),
         };
+
+        if let Some(copy) = copy {
+            let current = slot.current.as_mut().expect("the slot has a run");
+            current.bytes_being_copied = match slot.copy {
+                Some(_) => current.run.own_copy_size,
+                None => copy.size,
+            };
+            slot.copy = Some(copy);
+        }
 
         let program = start.program.to_string_lossy().into_owned();
         self.runs.slots.current(index).ids.clone_from(&start.user);
@@ -324,6 +345,7 @@ impl Shell {
                 let current = self.runs.slots.at(slot).current.as_mut();
                 if let Some(current) = current.filter(|current| current.run.id == run) {
                     current.has_started = true;
+                    current.bytes_being_copied = 0;
                     current.run.secrets.clear();
                 }
                 Ok(())
@@ -417,7 +439,7 @@ impl Shell {
         } else {
             let current = self.runs.slots.current(slot);
             // Only a program without a sandbox can kill its slot process.
-            if current.level != SandboxLevel::None || current.image.is_some() {
+            if current.isolation.is_confined() || current.bytes_being_copied > 0 {
                 self.pending.push_back(Pending::Event(Event::Disturbed {
                     run,
                     by: Disturbance::Temporary,
@@ -507,7 +529,16 @@ impl Shell {
             errno,
             message,
         } = error;
+
+        // The copy may be incomplete, and would no longer match its stamps.
+        let state = self.runs.slots.at(slot);
+        let was_copying = state.copy.is_some();
+        state.forget_copy();
+        self.runs.slots.current(slot).bytes_being_copied = 0;
+
         let trouble = match errno {
+            // The copier was killed, or another run has taken its room.
+            libc::EINTR | libc::ENOSPC | libc::EDQUOT if was_copying => StartTrouble::NoResources,
             libc::EAGAIN | libc::ENOMEM | libc::EMFILE | libc::ENFILE | libc::EBUSY => {
                 StartTrouble::NoResources
             }
@@ -566,6 +597,14 @@ impl Shell {
             container::remove_settings(&slot.path);
         }
 
+        if let Some(view) = current.isolation.view(&slot.path) {
+            remove_view(&view);
+        }
+        // What an interrupted run has left among the copies may be large.
+        if slot.copy.is_some() && (current.is_ending || !slot.has_process()) {
+            slot.forget_copy();
+        }
+
         if run.has_previous {
             self.discard(&self.directory.previous(run.id));
         }
@@ -608,10 +647,10 @@ impl Shell {
 fn foreign_directory(
     run: &ChunkRun,
     slot: &Path,
-    level: SandboxLevel,
+    isolation: Isolation,
     image: Option<&UnpackedImage>,
 ) -> Option<PathBuf> {
-    let zg = zg_directory(slot, level != SandboxLevel::None, image);
+    let zg = isolation.zg_directory(slot);
     // A wrong path is reported when the program starts.
     let directory = working_directory(run, &zg, image).unwrap_or_else(|_| zg.join("work"));
     let is_own = directory == zg.join("work") || run.folder(&zg, image).is_some();
@@ -619,11 +658,11 @@ fn foreign_directory(
 }
 
 fn needs_of(current: &CurrentRun) -> SlotNeeds {
-    let CurrentRun { run, level, .. } = current;
+    let CurrentRun { run, isolation, .. } = current;
     SlotNeeds {
-        level: *level,
+        level: isolation.level,
         mount: current.mount,
-        places: run.places().filter(|_| *level != SandboxLevel::None),
+        places: run.places().filter(|_| isolation.has_sandbox()),
         account: Some(run.job.user.id()),
         is_shared: run.memory.is_none(),
         is_foreign: run.job.is_foreign,

@@ -2,12 +2,10 @@
 //! streams.
 
 use std::ffi::{CStr, CString, OsStr};
-use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use sandbox::{SLOT, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_path, c_string};
+use sandbox::{CopyOrder, SLOT, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_path, c_string};
 use wire::SessionCommand;
 use wire::job::{JobSpec, STDIN_PATH, WORK_DIRECTORY, as_path, object_columns};
 use wire::limit::NAME_SIZE_MAX;
@@ -16,6 +14,7 @@ use super::chunk_run::{ChunkRun, working_directory};
 use super::environment::BaseEnvironment;
 use super::error::ProgramError;
 use super::images::UnpackedImage;
+use super::isolation::Isolation;
 use crate::core::JobDetails;
 use crate::shell::directory::{Directory, place_of};
 
@@ -35,11 +34,11 @@ pub(crate) struct SessionStreams {
 pub(crate) struct SlotPlace<'a> {
     /// The slot's directory on the machine.
     pub(crate) path: &'a Path,
-    /// True if programs see its subdirectory `zg` as `/zg`.
-    pub(crate) has_sandbox: bool,
+    pub(crate) isolation: Isolation,
     /// See `StartProgram::changes`.
     pub(crate) changes: u64,
     pub(crate) cpus: &'a [u32],
+    pub(crate) copy: Option<CopyOrder>,
     pub(crate) output_size_max: u64,
 }
 
@@ -54,15 +53,6 @@ impl BaseEnvironment {
         image: Option<&UnpackedImage>,
     ) -> Result<StartProgram, ProgramError> {
         let mut start = self.plain_start(run, directory, slot, image)?;
-
-        if run.has_inputs() && links_inputs(slot.has_sandbox, image) {
-            let from = if image.is_some() {
-                Path::new("/zg/in").to_owned()
-            } else {
-                directory.files(run.inputs).join("zg/work")
-            };
-            link_inputs(run, &from, slot.path).map_err(ProgramError::LinkInputs)?;
-        }
 
         if let Some(image) = image {
             // The client displays the same name as `container_id` in a chunk's details.
@@ -90,8 +80,18 @@ impl BaseEnvironment {
     ) -> Result<StartProgram, ProgramError> {
         let job = &run.job;
         let spec = &run.job.spec;
-        let zg = zg_directory(slot.path, slot.has_sandbox, image);
-        let arguments = spec.command.arguments_with(&run.values());
+        let zg = slot.isolation.zg_directory(slot.path);
+        let mut arguments = spec.command.arguments_with(&run.values());
+        if let Some((first, rest)) = arguments.split_first_mut()
+            && !slot.isolation.is_confined()
+        {
+            *first = run.relocated(first, &zg);
+            refuse_folder_paths(run, rest)?;
+            refuse_paths_upwards(run, &arguments)?;
+        }
+
+        let program = program_path(job, &zg, directory, image);
+        let view = slot.isolation.view(slot.path);
         let stdin = standard_input(run, directory);
         let inputs = run
             .has_inputs()
@@ -101,7 +101,8 @@ impl BaseEnvironment {
 
         Ok(StartProgram {
             run: run.id,
-            program: c_path(&program_path(job, &zg, directory, image))?,
+            program: c_string(run.relocated(program.as_os_str().as_bytes(), &zg))?,
+            view: view.as_deref().map(c_path).transpose()?,
             arguments: arguments
                 .into_iter()
                 .map(c_string)
@@ -112,7 +113,7 @@ impl BaseEnvironment {
                 .as_ref()
                 .map_or(Ok(c"/dev/null".into()), |(_, place)| c_string(&**place))?,
             stdin_files: stdin.map(|(files, _)| c_path(&files)).transpose()?,
-            shown: if slot.has_sandbox {
+            shown: if slot.isolation.has_sandbox() {
                 run.shown_directories(directory)?
             } else {
                 Vec::new()
@@ -129,6 +130,7 @@ impl BaseEnvironment {
             previous: previous.as_deref().map(c_path).transpose()?,
             host_tmp: spec.host.host_tmp,
             changes: slot.changes,
+            copy: slot.copy.clone(),
             user: run.user.as_ref().map(|user| user.ids.clone()),
             memory: run.memory,
             output_size_max: slot.output_size_max,
@@ -144,19 +146,18 @@ impl BaseEnvironment {
     }
 
     /// Returns the start command for a session (`zg job shell`), with the same files, variables and
-    /// rights as the run's program. `slot` is the slot's directory and whether programs see it as
-    /// `/zg`.
+    /// rights as the run's program. `slot` is the slot's directory, and the run's isolation.
     pub(crate) fn join(
         &self,
         run: &ChunkRun,
         directory: &Directory,
-        slot: (&Path, bool),
+        slot: (&Path, Isolation),
         image: Option<&UnpackedImage>,
         (session, command): (u64, &SessionCommand),
         streams: SessionStreams,
     ) -> Result<StartProgram, ProgramError> {
-        let (path, has_sandbox) = slot;
-        let zg = zg_directory(path, has_sandbox, image);
+        let (path, isolation) = slot;
+        let zg = isolation.zg_directory(path);
 
         let words = command
             .words
@@ -245,38 +246,44 @@ fn host_file(run: &ChunkRun, pattern: Option<&[u8]>) -> Result<Option<CString>, 
     Ok(Some(c_path(&run.path_on_machine(pattern)?)?))
 }
 
-/// Creates links in the slot's working directory to the inputs, which the program sees in `from`.
-fn link_inputs(run: &ChunkRun, from: &Path, slot: &Path) -> io::Result<()> {
-    let project = &run.job.spec.project;
-    for name in run.input_names() {
-        let name = as_path(&name);
-        // Without a sandbox, software is the worker's own.
-        let target = project
-            .mounts
-            .iter()
-            .find(|mount| project.inner_path(mount) == Some(name))
-            .map_or(from.join(name), |mount| mount.path().into());
-
-        match symlink(target, slot.join("zg/work").join(name)) {
-            // The link is left from an earlier, failed start of this run.
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-            linked => linked?,
+/// Refuses arguments with the absolute path of a folder that has moved. The program would miss its
+/// files, or share those of the machine with all other chunks.
+fn refuse_folder_paths(run: &ChunkRun, arguments: &[Vec<u8>]) -> Result<(), ProgramError> {
+    for folder in run.job.spec.project.folder_paths() {
+        let path = folder.as_os_str().as_bytes();
+        if arguments.iter().any(|argument| names_path(argument, path)) {
+            return Err(ProgramError::NamesFolder(folder.to_owned()));
         }
     }
     Ok(())
 }
 
-/// Returns the path at which programs see the subdirectory `zg` of the slot at `slot`.
-pub(crate) fn zg_directory(
-    slot: &Path,
-    has_sandbox: bool,
-    image: Option<&UnpackedImage>,
-) -> PathBuf {
-    if has_sandbox || image.is_some() {
-        PathBuf::from(SLOT)
-    } else {
-        slot.join("zg")
+/// Refuses arguments that lead from a folder that has moved to the files beside it.
+fn refuse_paths_upwards(run: &ChunkRun, arguments: &[Vec<u8>]) -> Result<(), ProgramError> {
+    let project = &run.job.spec.project;
+    let mut mounts = project.mounts.iter();
+    let outside = mounts.find(|mount| project.in_folder(mount.path()).is_none());
+
+    match outside {
+        Some(mount) if arguments.iter().any(|argument| names_path(argument, b"..")) => {
+            Err(ProgramError::LeavesFolder(mount.path().to_owned()))
+        }
+        Some(_) | None => Ok(()),
     }
+}
+
+/// True if a text contains a path, other than as a part of a longer name.
+fn names_path(text: &[u8], path: &[u8]) -> bool {
+    let is_of_name = |byte: &u8| byte.is_ascii_alphanumeric() || b"._-".contains(byte);
+    // As in `-I/home/ann/project`.
+    let is_option = |before: &[u8]| matches!(before, [b'-', _] | [.., b' ', b'-', _]);
+
+    (0..text.len()).any(|start| {
+        let (before, rest) = text.split_at(start);
+        let begins = !before.last().is_some_and(is_of_name) || is_option(before);
+        let after = rest.strip_prefix(path);
+        begins && after.is_some_and(|after| !after.first().is_some_and(is_of_name))
+    })
 }
 
 /// Makes this worker's executable the program of a transfer, or puts it before a program that needs
@@ -315,12 +322,6 @@ fn with_transfer(mut start: StartProgram, run: &ChunkRun) -> Result<StartProgram
     })
 }
 
-/// True if the inputs are linked into the working directory. Without a sandbox there is no overlay,
-/// and a Docker Engine cannot mount the slot's overlay.
-pub(crate) fn links_inputs(has_sandbox: bool, image: Option<&UnpackedImage>) -> bool {
-    image.map_or(!has_sandbox, UnpackedImage::has_engine)
-}
-
 /// The file name of a program that comes with its job.
 pub(crate) fn program_name(spec: &JobSpec) -> &[u8] {
     let name = spec
@@ -337,7 +338,7 @@ mod tests {
     use std::sync::Arc;
 
     use wire::job::{ChunkLimits, HostAccess, Invocation, JobSpec, LINE_COLUMN, TableRow};
-    use wire::{ArraySpec, JobId, NodeId};
+    use wire::{ArraySpec, JobId, NodeId, SandboxLevel};
 
     use super::*;
 
@@ -350,7 +351,7 @@ mod tests {
 
     fn start_of(job: JobDetails, has_sandbox: bool) -> StartProgram {
         let root = tempfile::tempdir().expect("a directory");
-        let directory = Directory::open(root.path()).expect("we own it");
+        let directory = Directory::open(root.path(), root.path()).expect("we own it");
         let environment = BaseEnvironment::new(NodeId([2; 16]), "w1", Arc::default());
         let row = TableRow(vec![(LINE_COLUMN.into(), b"b c".to_vec())]);
         let run = ChunkRun {
@@ -359,11 +360,19 @@ mod tests {
             ..ChunkRun::new(1, Arc::new(job), 1, 2)
         };
         let path = Path::new("/slot/0");
+        let level = match has_sandbox {
+            true => SandboxLevel::Full,
+            false => SandboxLevel::None,
+        };
         let slot = SlotPlace {
             path,
-            has_sandbox,
+            isolation: Isolation {
+                level,
+                ..Isolation::NONE
+            },
             changes: 0,
             cpus: &[],
+            copy: None,
             output_size_max: 1,
         };
         environment
@@ -438,6 +447,23 @@ mod tests {
         assert_eq!(start.arguments[0].as_c_str(), c"./count");
         job.spec.command.arguments.clear();
         assert_eq!(start_of(job, true).arguments[0].as_c_str(), c"program");
+    }
+
+    #[test]
+    fn a_path_is_found_in_an_argument_unless_it_is_part_of_another() {
+        for text in [
+            "/a/b",
+            "/a/b/c",
+            "--in=/a/b",
+            "cat '/a/b/c'",
+            "-I/a/b",
+            "cc -I/a/b/c",
+        ] {
+            assert!(names_path(text.as_bytes(), b"/a/b"), "{text}");
+        }
+        for text in ["/a/bc", "/a/b.old", "/x/a/b", "./a/b", "a/b", ""] {
+            assert!(!names_path(text.as_bytes(), b"/a/b"), "{text}");
+        }
     }
 
     #[test]

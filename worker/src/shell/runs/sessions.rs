@@ -19,8 +19,7 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 use wire::limit::OUTPUT_READ_SIZE_MAX;
 use wire::{
-    Duration, Instant, OutputStream, SandboxLevel, SessionCommand, SessionReply, SessionStep,
-    TerminalSize,
+    Duration, Instant, OutputStream, SessionCommand, SessionReply, SessionStep, TerminalSize,
 };
 
 use super::error::ProgramError;
@@ -178,11 +177,10 @@ impl Shell {
         )?;
 
         let current = at.current.as_ref().expect("the slot has a run");
-        let has_sandbox = current.level != SandboxLevel::None;
         let start = self.runs.environment.join(
             &current.run,
             &self.directory,
-            (&at.path, has_sandbox),
+            (&at.path, current.isolation),
             current.image.as_deref(),
             (session, command),
             streams,

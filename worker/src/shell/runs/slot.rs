@@ -11,15 +11,18 @@ use image::Port;
 use node::remove::{metadata, remove_tree};
 use rustix::process::geteuid;
 use sandbox::Group;
-use sandbox::SlotLink;
 use sandbox::directory_state::{Snapshot, is_untouched};
+use sandbox::{STAMPS, SlotLink};
 use wire::Instant;
 use wire::{Hash, WallTime};
 
 use super::container::{self, CONTAINER};
+use super::copies::SlotCopy;
 use super::current_run::CurrentRun;
 use super::images::UnpackedImage;
-use crate::shell::directory::{Held, held_by_tree, make_empty, make_empty_now, restore_mode};
+use crate::shell::directory::{
+    Held, held_by_tree, make_empty, make_empty_now, restore_mode, view_of,
+};
 use crate::shell::outputs::left::RunRecord;
 use crate::shell::outputs::outbox::READ_SIZE_MAX;
 use crate::shell::sweep::Sweeper;
@@ -72,6 +75,8 @@ pub(crate) struct Slot {
     /// writing here.
     pub(crate) leftover_container: Option<Arc<UnpackedImage>>,
     pub(crate) record: Option<RunRecord>,
+    /// Set while its working directory has copies of inputs, which cleaning then leaves there.
+    pub(crate) copy: Option<SlotCopy>,
 }
 
 impl Slot {
@@ -96,6 +101,7 @@ impl Slot {
             changes: 0,
             leftover_container: None,
             record: None,
+            copy: None,
         }
     }
 
@@ -125,7 +131,18 @@ impl Slot {
         }
     }
 
-    /// What the run takes of the disk. Visits up to `entries_max` directory entries.
+    pub(super) fn copy_size(&self) -> u64 {
+        self.copy.as_ref().map_or(0, |copy| copy.size)
+    }
+
+    /// Makes the next cleaning empty the working directory.
+    pub(crate) fn forget_copy(&mut self) {
+        self.copy = None;
+        self.clean_state = None;
+        self.is_clean = false;
+    }
+
+    /// What the run takes of the disk, besides the copies of its inputs. Visits up to `entries_max` directory entries.
     pub(super) fn held(&self, entries_max: u64) -> Held {
         let device = fs::symlink_metadata(&self.path)
             .ok()
@@ -138,7 +155,7 @@ impl Slot {
 
         let named = held_by_tree(&self.path, entries_max);
         Held {
-            bytes: named.bytes + deleted.iter().sum::<u64>(),
+            bytes: named.bytes.saturating_sub(self.copy_size()) + deleted.iter().sum::<u64>(),
             inodes: named.inodes + deleted.len() as u64,
         }
     }
@@ -257,14 +274,10 @@ impl Slot {
     /// True if the last program has changed nothing in the directories that it saw. Otherwise they
     /// must be cleaned.
     pub(crate) fn is_untouched(&mut self) -> bool {
-        self.clean_state = self.clean_state.take().filter(Snapshot::is_current);
+        // A change among the copies need not show in the directories at the top.
+        let snapshot = self.clean_state.take().filter(|_| self.copy.is_none());
+        self.clean_state = snapshot.filter(Snapshot::is_current);
         self.clean_state.is_some()
-    }
-
-    /// Marks the slot's directories as changed by something other than a program, so that they are
-    /// cleaned.
-    pub(super) fn touch(&mut self) {
-        self.clean_state = None;
     }
 
     /// Empties the slot's directories for the next program. A program may have done anything to
@@ -274,6 +287,7 @@ impl Slot {
             tracing::warn!(slot = %self.path.display(), %error, "cannot clean a slot by renaming: deleting its files now");
             // Restart the slot process, or it would keep the deleted directories mounted.
             self.link = None;
+            self.forget_copy();
             sweeper.empty_trash()?;
             remove_tree(&self.path.join(CONTAINER))?;
             for name in ["zg", "overlay", "spool"] {
@@ -306,6 +320,10 @@ impl Slot {
         }
 
         self.owner = None;
+        if self.copy.is_none() {
+            remove_tree(&self.path.join(STAMPS))?;
+        }
+
         let zg = self.path.join("zg");
         let mut is_changed = false;
         match restore_mode(&zg, 0o755).and_then(|()| fs::read_dir(&zg)) {
@@ -321,12 +339,17 @@ impl Slot {
             Err(_) => {
                 fs::create_dir_all(&zg)?;
                 fs::create_dir_all(self.path.join("overlay"))?;
+                fs::create_dir_all(view_of(&self.path))?;
             }
         }
 
         for name in DIRECTORIES {
             let path = zg.join(name);
             let mode = if *name == "tmp" { 0o1777 } else { 0o755 };
+            let has_copy = *name == "work" && self.copy.is_some();
+            if has_copy && metadata(&path)?.is_some_and(|found| found.is_dir()) {
+                continue;
+            }
             if !is_untouched(&path, mode) {
                 make_empty(&path, sweeper)?;
                 restore_mode(&path, mode)?;

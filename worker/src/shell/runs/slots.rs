@@ -12,7 +12,6 @@ use node::remove::remove_tree;
 use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;
-use rustix::process::geteuid;
 use sandbox::Group;
 use sandbox::{
     Groups, PackOrder, SlotEvent, SlotLink, SlotSettings, StartProgram, WORKER_EXECUTABLE, c_string,
@@ -26,6 +25,7 @@ use super::current_run::CurrentRun;
 use super::slot::Slot;
 use crate::core::SlotIndex;
 use crate::lock;
+use crate::mount::Mount;
 use crate::shell::directory::{Directory, HELD_ENTRIES_MAX, Held};
 use crate::shell::sweep::Sweeper;
 
@@ -83,7 +83,6 @@ pub(crate) enum CommandError {
 
 /// All slots that have been used, with one descriptor that is readable when any of them has an
 /// event.
-#[derive(Debug)]
 pub(crate) struct SlotPool {
     epoll: OwnedFd,
     slots: BTreeMap<SlotIndex, Slot>,
@@ -93,6 +92,7 @@ pub(crate) struct SlotPool {
     gate: Arc<Mutex<()>>,
     /// Files and directories that programs in a sandbox must not see.
     hidden: Vec<CString>,
+    mount: Option<Arc<Mount>>,
     /// Dropped last, after all slot processes have ended.
     pub(crate) groups: Groups,
 }
@@ -102,6 +102,7 @@ impl SlotPool {
         gate: Arc<Mutex<()>>,
         hidden: &[PathBuf],
         groups: Groups,
+        mount: Option<Arc<Mount>>,
     ) -> io::Result<Self> {
         let hidden = hidden
             .iter()
@@ -113,34 +114,27 @@ impl SlotPool {
             slots: BTreeMap::new(),
             gate,
             hidden,
+            mount,
             groups,
         })
     }
 
-    /// Finds the best sandbox level that works on this machine by trying each in the slot at
-    /// `index`. The slot process keeps running.
-    pub(crate) fn find_level(
+    /// Starts a process in the unused slot at `index`, and waits until it is ready. Returns the
+    /// reason if it has ended instead.
+    pub(crate) fn try_process(
         &mut self,
         index: SlotIndex,
-        mount: Option<u64>,
+        needs: SlotNeeds,
         sweeper: &mut Sweeper,
-    ) -> io::Result<SandboxLevel> {
-        let best = if geteuid().is_root() {
-            SandboxLevel::Full
-        } else {
-            SandboxLevel::User
-        };
-        for level in [best, SandboxLevel::None] {
-            self.make_ready(index, SlotNeeds::idle(level, mount), sweeper)?;
-            let link = self.at(index).link.as_mut().expect("it was just started");
-            if link.wait_until_ready()? {
-                return Ok(level);
-            }
-            self.at(index).link = None;
+    ) -> io::Result<Option<String>> {
+        self.make_ready(index, needs, sweeper)?;
+
+        let slot = self.at(index);
+        let link = slot.link.as_mut().expect("it was just started");
+        if link.wait_until_ready()? {
+            return Ok(None);
         }
-        Err(io::Error::other(
-            "a slot process exited before it was ready",
-        ))
+        Ok(slot.link.take().map(|link| link.failure().to_owned()))
     }
 
     /// Tries the sandbox for jobs of other accounts in the unused slot at `index`. Without user ids
@@ -185,6 +179,32 @@ impl SlotPool {
         self.slots
             .get_mut(&index)
             .expect("a slot is opened before it is used")
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Slot> {
+        self.slots.values_mut()
+    }
+
+    /// Bytes of the copies of inputs in all slots.
+    pub(crate) fn copy_bytes(&self) -> u64 {
+        self.slots.values().map(Slot::copy_size).sum()
+    }
+
+    /// Bytes that copiers are writing now.
+    pub(crate) fn bytes_being_copied(&self) -> u64 {
+        let runs = self.slots.values().filter_map(|slot| slot.current.as_ref());
+        runs.map(|current| current.bytes_being_copied).sum()
+    }
+
+    /// True if a run in another slot has a copy, whose space it will free.
+    pub(crate) fn has_other_run_with_copy(&self, index: SlotIndex) -> bool {
+        let has_run_and_copy = |slot: &Slot| {
+            let current = slot.current.as_ref();
+            slot.copy.is_some() && current.is_some_and(|current| current.not_started.is_none())
+        };
+        self.slots
+            .iter()
+            .any(|(other, slot)| *other != index && has_run_and_copy(slot))
     }
 
     /// Returns the run of an occupied slot.
@@ -385,8 +405,7 @@ impl SlotPool {
             for name in ["zg", "overlay", CONTAINER] {
                 sweeper.discard(&slot.path.join(name))?;
             }
-            slot.touch();
-            slot.is_clean = false;
+            slot.forget_copy();
         }
         slot.account = needs.account.or(slot.account);
         slot.places = needs.places;
@@ -428,6 +447,7 @@ impl SlotPool {
             hidden: self.hidden.clone(),
             group,
             is_foreign,
+            namespaces: self.mount.as_ref().and_then(|mount| mount.namespaces()),
         };
 
         let link = {

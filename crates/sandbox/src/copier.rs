@@ -1,0 +1,414 @@
+//! The copier: a child of the slot process that makes the working directory equal to the inputs.
+//!
+//! It takes the place of the overlay where that does not work. The directory may be empty, or as
+//! the previous chunk of the job has left it. A file that still has its stamp (`stamp.rs`) stays, so
+//! a large input is copied once for each slot. Everything else is deleted, and copied again if it
+//! is an input. The kernel makes a reflink instead of a copy where the file system can.
+
+use std::collections::BTreeMap;
+use std::ffi::{CString, OsString};
+use std::fs::{self, File, FileType, Metadata, Permissions};
+use std::io::{self, ErrorKind, PipeReader, Read, Write};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use libc::pid_t;
+use node::remove::{metadata, remove_tree, set_directory_mode};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, llistxattr, lremovexattr, utimensat};
+use rustix::process::{fchdir, getegid};
+use wire::Record;
+use wire::job::as_path;
+
+use crate::c_text::CText;
+use crate::child;
+use crate::credentials::Credentials;
+use crate::path::descriptor_path;
+use crate::protocol::{MESSAGE_SIZE_MAX, StartError};
+use crate::stamp::Stamps;
+
+/// The working directory, and a name beside it, relative to the slot's `zg`.
+const WORK: &str = "work";
+const PROBE: &str = "probe";
+/// The mode of the working directory, as with an overlay.
+const WORK_MODE: u32 = 0o755;
+/// The kernel's limit for the names of a file's extended attributes, in bytes.
+const ATTRIBUTE_NAMES_SIZE_MAX: usize = 64 * 1024;
+
+/// The command to copy the inputs of a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct CopyOrder {
+    /// The paths in the working directory at which this run has other inputs than the previous one.
+    #[bilrost(tag(1), encoding(unpacked<CText>))]
+    pub renewed: Vec<CString>,
+}
+
+/// What the slot process opens for the copier.
+pub(crate) struct CopyFiles {
+    /// The directory that programs see as `/zg`.
+    pub(crate) slot: OwnedFd,
+    pub(crate) inputs: OwnedFd,
+    pub(crate) stamps: File,
+}
+
+/// A copier that was started.
+pub(crate) struct Copier {
+    pub(crate) pid: pid_t,
+    /// True once its run was killed.
+    pub(crate) is_canceled: bool,
+    /// Has a `StartError` if it has failed.
+    failure: PipeReader,
+}
+
+impl Copier {
+    /// Starts the copier as this user. It exits with 0 if the working directory is complete.
+    pub(crate) fn start(
+        order: &CopyOrder,
+        user: Option<&Credentials>,
+        files: CopyFiles,
+    ) -> io::Result<Self> {
+        let (failure, mut writer) = io::pipe()?;
+        rustix::io::ioctl_fionbio(&failure, true)?;
+
+        let pid = child::fork(|| {
+            let needed = vec![
+                files.slot.as_raw_fd(),
+                files.inputs.as_raw_fd(),
+                files.stamps.as_raw_fd(),
+                writer.as_raw_fd(),
+            ];
+            child::confine(user, needed)?;
+
+            let Err(failure) = copy_inputs(order, &files) else {
+                return Ok(());
+            };
+            writer.write_all(&failure.to_start_error().to_record())?;
+            Err(failure.source)
+        })?;
+
+        Ok(Self {
+            pid,
+            is_canceled: false,
+            failure,
+        })
+    }
+
+    /// Why it has not succeeded. The error number is `EINTR` if it was killed.
+    pub(crate) fn error(mut self) -> StartError {
+        let mut bytes = Vec::new();
+        let _ = self.failure.read_to_end(&mut bytes);
+
+        match StartError::from_record(&bytes) {
+            Ok(error) if !bytes.is_empty() => error,
+            Ok(_) | Err(_) => StartError {
+                message: "the program was not started: its inputs were being copied".to_owned(),
+                ..StartError::of_slot(&io::Error::from_raw_os_error(libc::EINTR))
+            },
+        }
+    }
+}
+
+/// A file that could not be copied.
+#[derive(Debug)]
+struct CopyError {
+    /// Relative to the working directory.
+    path: PathBuf,
+    source: io::Error,
+}
+
+impl CopyError {
+    fn at(path: &Path) -> impl Fn(io::Error) -> Self {
+        move |source| Self {
+            path: Path::new(".").join(path),
+            source,
+        }
+    }
+
+    fn to_start_error(&self) -> StartError {
+        let mut path = self.path.display().to_string();
+        path.truncate(path.floor_char_boundary(MESSAGE_SIZE_MAX / 2));
+        StartError {
+            message: format!("cannot copy the input {path}: {}", self.source),
+            ..StartError::of_slot(&self.source)
+        }
+    }
+}
+
+fn copy_inputs(order: &CopyOrder, files: &CopyFiles) -> Result<(), CopyError> {
+    let root = Path::new("");
+    fchdir(&files.slot)
+        .map_err(io::Error::from)
+        .map_err(CopyError::at(root))?;
+
+    let renewed = order.renewed.iter().map(|path| as_path(path.as_bytes()));
+    let mut mirror = Mirror {
+        // With the dot, the link to the descriptor is followed.
+        inputs: Path::new(&descriptor_path(&files.inputs)).join("."),
+        work: WORK.into(),
+        renewed: renewed.collect(),
+        old: Stamps::read(&files.stamps),
+        new: Stamps::default(),
+    };
+    mirror.restore_directory(root)?;
+
+    let mut stamps = mirror.new;
+    stamps
+        .keep_reliable(Path::new(PROBE))
+        .and_then(|()| stamps.write(&files.stamps))
+        .map_err(CopyError::at(root))
+}
+
+/// Makes the directory `work` equal to `inputs`. The paths of its methods are relative to both.
+struct Mirror<'a> {
+    inputs: PathBuf,
+    work: PathBuf,
+    /// See `CopyOrder::renewed`.
+    renewed: Vec<&'a Path>,
+    /// The stamps from before the previous run.
+    old: Stamps,
+    new: Stamps,
+}
+
+impl Mirror<'_> {
+    fn restore_directory(&mut self, path: &Path) -> Result<(), CopyError> {
+        let entries = self.clear_directory(path).map_err(CopyError::at(path))?;
+
+        for (name, kind) in entries {
+            let path = path.join(name);
+            if kind.is_dir() {
+                self.restore_directory(&path)?;
+            } else {
+                self.restore_file(&path).map_err(CopyError::at(&path))?;
+            }
+        }
+
+        self.finish_directory(path).map_err(CopyError::at(path))
+    }
+
+    /// Makes sure that a directory exists, and deletes the entries that are no inputs. Returns the
+    /// entries of the input.
+    fn clear_directory(&self, path: &Path) -> io::Result<BTreeMap<OsString, FileType>> {
+        let mut entries = BTreeMap::new();
+        for entry in fs::read_dir(self.inputs.join(path))? {
+            let entry = entry?;
+            entries.insert(entry.file_name(), entry.file_type()?);
+        }
+
+        let copy = self.copy_of(path);
+        let Some(found) = metadata(&copy)?.filter(Metadata::is_dir) else {
+            remove_tree(&copy)?;
+            fs::create_dir(&copy)?;
+            return Ok(entries);
+        };
+
+        if found.mode() & 0o700 != 0o700 {
+            set_directory_mode(CWD, &copy, 0o700)?;
+        }
+        if !self.is_intact(path, &found) {
+            reset_attributes(&copy, &found)?;
+            for entry in fs::read_dir(&copy)? {
+                let entry = entry?;
+                if !entries.contains_key(&entry.file_name()) {
+                    remove_tree(&entry.path())?;
+                }
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Gives a directory the mode and the time of its input.
+    fn finish_directory(&mut self, path: &Path) -> io::Result<()> {
+        let copy = self.copy_of(path);
+        let mut found = fs::symlink_metadata(&copy)?;
+
+        if !self.is_intact(path, &found) {
+            let input = fs::symlink_metadata(self.inputs.join(path))?;
+            let is_root = path.as_os_str().is_empty();
+            let mode = if is_root { WORK_MODE } else { input.mode() };
+            set_directory_mode(CWD, &copy, mode)?;
+            copy_time(&input, &copy)?;
+            found = fs::symlink_metadata(&copy)?;
+        }
+
+        self.new.insert(path.as_os_str().as_bytes(), &found);
+        Ok(())
+    }
+
+    /// Restores a regular file or a link.
+    fn restore_file(&mut self, path: &Path) -> io::Result<()> {
+        let copy = self.copy_of(path);
+        let found = match metadata(&copy)? {
+            Some(found) if self.is_intact(path, &found) => found,
+            Some(_) | None => {
+                remove_tree(&copy)?;
+                copy_file(&self.inputs.join(path), &copy)?;
+                fs::symlink_metadata(&copy)?
+            }
+        };
+
+        self.new.insert(path.as_os_str().as_bytes(), &found);
+        Ok(())
+    }
+
+    /// True if a copy is unchanged, and so is its input.
+    fn is_intact(&self, path: &Path, copy: &Metadata) -> bool {
+        let is_renewed = self
+            .renewed
+            .iter()
+            .any(|renewed| path.starts_with(renewed) || renewed.starts_with(path));
+        !is_renewed && self.old.vouch_for(path.as_os_str().as_bytes(), copy)
+    }
+
+    /// Has no slash at its end, with which a link would be followed.
+    fn copy_of(&self, path: &Path) -> PathBuf {
+        self.work.iter().chain(path).collect()
+    }
+}
+
+fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
+    let input = fs::symlink_metadata(from)?;
+    if input.is_symlink() {
+        symlink(fs::read_link(from)?, to)?;
+        return copy_time(&input, to);
+    }
+    if !input.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+
+    let mut options = File::options();
+    let mut copy = options.write(true).create_new(true).mode(0o600).open(to)?;
+    if io::copy(&mut File::open(from)?, &mut copy)? != input.len() {
+        return Err(ErrorKind::UnexpectedEof.into());
+    }
+    copy.set_permissions(Permissions::from_mode(input.mode()))?;
+
+    // A network file system writes the data when the file is closed, which changes its time.
+    drop(copy);
+    copy_time(&input, to)
+}
+
+fn copy_time(from: &Metadata, to: &Path) -> io::Result<()> {
+    let time = Timespec {
+        tv_sec: from.mtime(),
+        tv_nsec: from.mtime_nsec(),
+    };
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    Ok(utimensat(CWD, to, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+}
+
+/// Removes the group, the access control lists and the other attributes that a program has given
+/// to a directory. Those that the system has set cannot be removed.
+fn reset_attributes(directory: &Path, found: &Metadata) -> io::Result<()> {
+    let group = getegid().as_raw();
+    if found.gid() != group {
+        // A file server may choose the group itself.
+        let _ = lchown(directory, None, Some(group));
+    }
+
+    let mut names = vec![0; ATTRIBUTE_NAMES_SIZE_MAX];
+    let length = llistxattr(directory, &mut names[..]).unwrap_or(0);
+    for name in names[..length].split(|byte| *byte == 0) {
+        if name.starts_with(b"user.") || name.starts_with(b"system.posix_acl_") {
+            lremovexattr(directory, name)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use tempfile::TempDir;
+
+    use super::*;
+
+    /// Inputs, a working directory, and the stamps of its last restoration.
+    struct Bench {
+        dir: TempDir,
+        stamps: Stamps,
+    }
+
+    impl Bench {
+        fn new() -> Self {
+            let bench = Self {
+                dir: tempfile::tempdir().expect("a directory"),
+                stamps: Stamps::default(),
+            };
+            bench.run(
+                "mkdir -p in/data/deep in/empty in/locked; cd in; echo a > a; echo b > data/b
+                 echo c > data/deep/c; echo d > locked/d; ln -s data/b link
+                 chmod 750 a; chmod 555 locked; chmod 755 .",
+            );
+            bench
+        }
+
+        fn run(&self, script: &str) -> String {
+            let mut shell = Command::new("sh");
+            let output = shell.args(["-ec", script]).current_dir(&self.dir).output();
+            let output = output.expect("sh is installed");
+            assert!(output.status.success(), "{script}: {output:?}");
+            String::from_utf8(output.stdout).expect("text")
+        }
+
+        fn restore(&mut self, renewed: &[&str]) {
+            let mut mirror = Mirror {
+                inputs: self.dir.path().join("in"),
+                work: self.dir.path().join("work"),
+                renewed: renewed.iter().map(Path::new).collect(),
+                old: std::mem::take(&mut self.stamps),
+                new: Stamps::default(),
+            };
+            mirror.restore_directory(Path::new("")).expect("we own it");
+
+            self.stamps = mirror.new;
+            let probe = self.dir.path().join(PROBE);
+            self.stamps.keep_reliable(&probe).expect("we own it");
+        }
+
+        fn listing(&self, name: &str) -> String {
+            self.run(&format!(
+                "cd {name}; find . -printf '%p %y %m %T@ %l\\n' -type f -exec cat {{}} ';' | sort"
+            ))
+        }
+    }
+
+    #[test]
+    fn every_change_of_a_program_is_put_back() {
+        let mut bench = Bench::new();
+        bench.restore(&[]);
+
+        for change in [
+            "echo x > a; touch -r ../in/a a",
+            "rm a data/b; mkdir a; echo x > a/x",
+            "mv data other; mkdir data; mv other/deep/c data/b",
+            "mv data/b t; mv data/deep/c data/b; mv t data/deep/c",
+            "rm -r data; ln -s ../in/data data",
+            "ln -sfn a link; ln a empty/hard",
+            "chmod 755 locked; echo x > locked/new; chmod 0 a locked data",
+            "cd ..; mv work gone; ln -s in work",
+        ] {
+            let inputs = bench.listing("in");
+            bench.run(&format!("cd work; {change}"));
+            bench.restore(&[]);
+
+            assert_eq!(bench.listing("work"), inputs, "{change}");
+            assert_eq!(bench.listing("in"), inputs, "{change}");
+        }
+    }
+
+    #[test]
+    fn an_input_of_one_chunk_is_replaced_by_that_of_the_next() {
+        let mut bench = Bench::new();
+        bench.restore(&[]);
+
+        bench.run("cd in/data; echo x > new; touch -r b new; mv new b; rm deep/c");
+        bench.restore(&["data/b", "data/deep/c"]);
+
+        assert_eq!(bench.listing("work"), bench.listing("in"));
+    }
+}

@@ -1,0 +1,76 @@
+//! User and mount namespaces, in which a process that is not root may mount file systems.
+//!
+//! A process that calls one of these functions must have only one thread.
+
+use std::ffi::CString;
+use std::fs;
+use std::io;
+use std::os::fd::AsFd;
+
+use rustix::fs::{Mode, OFlags};
+use rustix::mount::{MountPropagationFlags, mount_change};
+use rustix::process::{getgid, getuid};
+use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
+
+use crate::c_text::CText;
+use crate::path::failed;
+
+/// A user namespace of this user and a mount namespace in it, as paths below `/proc`.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct NamespaceFiles {
+    #[bilrost(tag(1), encoding(CText))]
+    pub user: CString,
+    #[bilrost(tag(2), encoding(CText))]
+    pub mount: CString,
+}
+
+impl NamespaceFiles {
+    /// Moves this process into both, where it has all capabilities.
+    pub(crate) fn enter(&self) -> io::Result<()> {
+        self.open_and_enter()
+            .map_err(|error| failed("enter", "the namespaces of the mount", error))
+    }
+
+    fn open_and_enter(&self) -> rustix::io::Result<()> {
+        // From inside, this process may no longer look at the descriptors of the worker.
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC;
+        let user = rustix::fs::open(&*self.user, flags, Mode::empty())?;
+        let mount = rustix::fs::open(&*self.mount, flags, Mode::empty())?;
+
+        move_into_link_name_space(user.as_fd(), Some(LinkNameSpaceType::User))?;
+        move_into_link_name_space(mount.as_fd(), Some(LinkNameSpaceType::Mount))
+    }
+}
+
+/// Moves this process into a new user namespace. It keeps its ids, because programs would behave
+/// differently as root. It has all capabilities there until it executes a program.
+pub fn enter_user_namespace() -> io::Result<()> {
+    let user = getuid().as_raw();
+    let group = getgid().as_raw();
+    create(UnshareFlags::NEWUSER)?;
+
+    for (name, text) in [
+        ("setgroups", "deny".to_owned()),
+        ("uid_map", format!("{user} {user} 1")),
+        ("gid_map", format!("{group} {group} 1")),
+    ] {
+        let path = format!("/proc/self/{name}");
+        fs::write(&path, text)
+            .map_err(|error| io::Error::other(format!("cannot write {path}: {error}")))?;
+    }
+    Ok(())
+}
+
+/// Moves this process into a new mount namespace. Later mounts of the machine appear there, but its
+/// own do not appear on the machine.
+pub fn enter_mount_namespace() -> io::Result<()> {
+    create(UnshareFlags::NEWNS)?;
+
+    let flags = MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM;
+    mount_change("/", flags).map_err(|error| failed("mount", "in a namespace", error))
+}
+
+pub(crate) fn create(namespaces: UnshareFlags) -> io::Result<()> {
+    // SAFETY: only unsharing the descriptor table would be unsafe.
+    unsafe { unshare_unsafe(namespaces) }.map_err(|error| failed("create", "namespaces", error))
+}

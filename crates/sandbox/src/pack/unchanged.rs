@@ -1,0 +1,73 @@
+//! Hides the copies of inputs that a program has not changed.
+//!
+//! What remains of the working directory is what an overlay would have stored, so results do not
+//! depend on which of the two a worker uses.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use super::area::{Area, joined};
+use super::check_time;
+use super::leftover::is_same_file;
+use crate::stamp::Stamps;
+
+/// `inputs` is `None` if they are gone, after a restart of the worker.
+pub(super) fn unlist_unchanged(work: &mut Area, inputs: Option<&Area>, stamps: &Stamps) {
+    // Reading a disposable area would change the modes in it.
+    let is_disposable = std::mem::replace(&mut work.is_disposable, false);
+
+    let mut search = Search {
+        work,
+        inputs,
+        stamps,
+        unchanged: BTreeSet::new(),
+    };
+    // A file that cannot be examined stays listed, and its error is reported when it is packed.
+    let _ = search.visit_directory(b"");
+
+    work.unlisted = search.unchanged;
+    work.is_disposable = is_disposable;
+}
+
+struct Search<'a> {
+    work: &'a Area,
+    inputs: Option<&'a Area>,
+    stamps: &'a Stamps,
+    unchanged: BTreeSet<Vec<u8>>,
+}
+
+impl Search<'_> {
+    /// Returns true if all entries are unchanged.
+    fn visit_directory(&mut self, directory: &[u8]) -> io::Result<bool> {
+        let mut are_unchanged = true;
+        for name in self.work.names(directory)? {
+            check_time()?;
+            let path = joined(directory, &name?);
+            if self.visit(&path).unwrap_or(false) {
+                self.unchanged.insert(path);
+            } else {
+                are_unchanged = false;
+            }
+        }
+        Ok(are_unchanged)
+    }
+
+    /// Returns true if the file, link or directory is unchanged.
+    fn visit(&mut self, path: &[u8]) -> io::Result<bool> {
+        let found = self.work.metadata(path)?;
+        let has_stamp = self.stamps.vouch_for(path, &found);
+
+        match self.inputs {
+            _ if has_stamp && !found.is_dir() => Ok(true),
+            Some(inputs) if found.is_file() => is_same_file(self.work, inputs, path),
+            Some(inputs) if found.is_symlink() => {
+                Ok(self.work.link_target(path)? == inputs.link_target(path)?)
+            }
+            Some(inputs) if found.is_dir() => {
+                Ok(inputs.metadata(path)?.is_dir() && self.visit_directory(path)?)
+            }
+            None if found.is_dir() => Ok(self.visit_directory(path)? && has_stamp),
+            Some(_) | None => Ok(false),
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The mount of a worker that is not root.
+//!
+//! Such a worker may mount only in a user namespace, but it does not enter one: its programs with
+//! `--no-sandbox` could not use setuid programs there. A helper process (`zg-worker mount`) creates
+//! the namespaces, mounts, and passes the descriptors to the worker. Sandboxes are made inside these
+//! namespaces.
+//!
+//! On the machine, the mount's path is a link to the worker's descriptor of the mount's root. So the
+//! path works everywhere, and nothing stays mounted if the worker is killed.
+
+use std::fs::{self, File};
+use std::io::{self, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use node::remove::remove_tree;
+use rustix::fs::{Mode, OFlags};
+use rustix::mount::{MountFlags, mount};
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+};
+use rustix::process::{getgid, getuid};
+use sandbox::namespace::{NamespaceFiles, enter_mount_namespace, enter_user_namespace};
+use sandbox::{c_path, c_string};
+
+use crate::subprocess;
+
+/// The kernel's device for FUSE.
+pub const FUSE_DEVICE: &str = "/dev/fuse";
+
+/// The helper passes the device, the mount's root, and the two namespaces, in this order.
+const FILES: usize = 4;
+const MESSAGE_SIZE: usize = rustix::cmsg_space!(ScmRights(FILES));
+
+/// Keeps a mount and its namespaces alive.
+pub(super) struct MountNamespace {
+    path: PathBuf,
+    _root: OwnedFd,
+    user: OwnedFd,
+    mount: OwnedFd,
+}
+
+impl MountNamespace {
+    /// Mounts at `path` in new namespaces. Also returns the device, from which requests are read.
+    pub(super) fn create(path: &Path, source: &str) -> io::Result<(Self, OwnedFd)> {
+        let mut builder = fs::DirBuilder::new();
+        builder.recursive(true).mode(0o700).create(parent(path))?;
+
+        let (socket, other) = UnixStream::pair()?;
+        let mut command = subprocess::command("mount");
+        subprocess::run(command.arg(path).arg(source).stdin(OwnedFd::from(other)))?;
+        let [device, root, user, mount] = receive(&socket)?;
+
+        remove_tree(path)?;
+        symlink(public_path(&root), path)?;
+        let namespace = Self {
+            path: path.to_owned(),
+            _root: root,
+            user,
+            mount,
+        };
+        Ok((namespace, device))
+    }
+
+    pub(super) fn files(&self) -> NamespaceFiles {
+        NamespaceFiles {
+            user: c_path(&public_path(&self.user)).expect("it has no NUL"),
+            mount: c_path(&public_path(&self.mount)).expect("it has no NUL"),
+        }
+    }
+}
+
+impl Drop for MountNamespace {
+    fn drop(&mut self) {
+        // The next mount replaces a link that is left.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+/// The path at which other processes of this user reach a descriptor of this one.
+fn public_path(file: &OwnedFd) -> PathBuf {
+    format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()).into()
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().expect("a mount has a directory of its own")
+}
+
+fn receive(socket: &UnixStream) -> io::Result<[OwnedFd; FILES]> {
+    let mut space = [MaybeUninit::uninit(); MESSAGE_SIZE];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    let flags = RecvFlags::CMSG_CLOEXEC | RecvFlags::DONTWAIT;
+    recvmsg(
+        socket,
+        &mut [IoSliceMut::new(&mut [0])],
+        &mut control,
+        flags,
+    )?;
+
+    let mut files = Vec::new();
+    for message in control.drain() {
+        if let RecvAncillaryMessage::ScmRights(received) = message {
+            files.extend(received);
+        }
+    }
+    files
+        .try_into()
+        .map_err(|_| io::Error::other("the descriptors of the mount have not arrived"))
+}
+
+/// The helper process: mounts at `path` in new namespaces, and sends the descriptors to the socket
+/// on its standard input.
+pub fn mount_and_send(path: &Path, source: &str) -> io::Result<()> {
+    enter_user_namespace()?;
+    enter_mount_namespace()?;
+
+    // The kernel wants the device to be opened in the namespace of the mount.
+    let device = File::options().read(true).write(true).open(FUSE_DEVICE);
+    let device =
+        device.map_err(|error| io::Error::other(format!("cannot open {FUSE_DEVICE}: {error}")))?;
+
+    // This hides the machine's link, which would be in the way of the mount point.
+    let private = MountFlags::NOSUID | MountFlags::NODEV;
+    mount("zg", parent(path), "tmpfs", private, c"mode=700")?;
+    fs::create_dir(path)?;
+
+    // `allow_other` would admit only the processes inside the namespace. Without it, all processes
+    // of this user are admitted.
+    let options = format!(
+        "fd={},rootmode=40000,user_id={},group_id={},default_permissions",
+        device.as_raw_fd(),
+        getuid().as_raw(),
+        getgid().as_raw(),
+    );
+    let options = c_string(options).expect("it has no NUL");
+    let flags = private | MountFlags::RDONLY | MountFlags::NOATIME;
+    mount(source, path, "fuse.zg", flags, options.as_c_str())?;
+
+    // Nobody answers requests yet, and this way of opening sends none.
+    let root = rustix::fs::open(path, OFlags::PATH, Mode::empty())?;
+    let user = File::open("/proc/self/ns/user")?;
+    let mount = File::open("/proc/self/ns/mnt")?;
+    let files = [device.as_fd(), root.as_fd(), user.as_fd(), mount.as_fd()];
+
+    let mut space = [MaybeUninit::uninit(); MESSAGE_SIZE];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(&files));
+    let data = [IoSlice::new(&[0])];
+    sendmsg(io::stdin(), &data, &mut control, SendFlags::empty())?;
+    Ok(())
+}

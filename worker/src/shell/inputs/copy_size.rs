@@ -1,0 +1,104 @@
+//! Prepares for inputs that are copied as a whole: finds their size, and fetches them in parallel.
+
+use content::{Fetching, NeededData, Wanted};
+use wire::tree::Tree;
+
+use super::layout::InputLayout;
+use super::stage::{InputFile, Stager, spend};
+use crate::shell::runs::isolation::{Isolation, WorkLayer};
+use crate::supply::InputError;
+
+/// The unit in which most file systems allocate space, in bytes.
+const DISK_BLOCK_SIZE: u64 = 4096;
+
+impl Stager {
+    /// Bytes that each slot needs for a copy of the inputs in the working directory.
+    pub(super) fn copy_size(
+        &self,
+        layout: &InputLayout,
+        isolation: Isolation,
+    ) -> Result<u64, InputError> {
+        let has_reflinks = self.context.has_reflinks && self.context.mount.is_none();
+        if isolation.layer != WorkLayer::Copies || has_reflinks {
+            return Ok(0);
+        }
+
+        let mut total = 0_u64;
+        for (_, input) in layout.in_work() {
+            let lengths = self.lengths_in(input);
+            for length in lengths.map_err(|error| error.about(input.address))? {
+                let blocks = length.div_ceil(DISK_BLOCK_SIZE).max(1);
+                total = total.saturating_add(blocks.saturating_mul(DISK_BLOCK_SIZE));
+            }
+        }
+        Ok(total)
+    }
+
+    /// The length of a file, or those of the entries of a tree.
+    fn lengths_in(&self, input: &InputFile) -> Result<Vec<u64>, InputError> {
+        if input.is_tree {
+            let (tree, _) = self.whole_tree(input)?;
+            let entries = tree.entries().iter();
+            let lengths = entries.map(|entry| entry.place().map_or(0, |_| entry.length()));
+            return Ok(lengths.collect());
+        }
+
+        let length = match (input.address.piece, input.file_length) {
+            (Some((_, length)), _) | (None, Some(length)) => length,
+            (None, None) => self.fetch(input.address.file, input.hash, None, NeededData::Length)?,
+        };
+        Ok(vec![length])
+    }
+
+    /// Fails for good if not even one copy of this size fits the disk.
+    pub(super) fn check_room_for_copy(&self, size: u64) -> Result<(), InputError> {
+        if size == 0 {
+            return Ok(());
+        }
+        self.check_room("a copy of the inputs needs", size)
+    }
+
+    /// Requests the stored files of these inputs all at once, as far as they fit the cache. They
+    /// are read one by one later.
+    pub(super) fn fetch_ahead<'a>(
+        &self,
+        inputs: impl Iterator<Item = &'a InputFile>,
+    ) -> Result<(), InputError> {
+        let mut wanted = Vec::new();
+        for input in inputs {
+            if !input.is_tree {
+                // A piece may be a small part of its file.
+                let is_whole = input.address.piece.is_none();
+                wanted.extend(is_whole.then_some(Wanted {
+                    file: input.address.file,
+                    hash: input.hash,
+                    length: input.file_length,
+                }));
+                continue;
+            }
+
+            let bytes = self.read_tree(input);
+            // The listing of an array's results is no tree, and is resolved when it is read.
+            let Ok(tree) = Tree::decode(bytes.map_err(|error| error.about(input.address))?) else {
+                continue;
+            };
+            wanted.extend(tree.files().iter().map(|stored| Wanted {
+                file: stored.file(),
+                hash: Some(stored.hash),
+                length: Some(stored.length.get()),
+            }));
+        }
+
+        // These files must not evict each other, nor take the room of their copies.
+        let free = node::disk::free_bytes(self.context.directory.root());
+        let mut budget = (self.context.cache.size_max() / 2).min(free / 4);
+        for wanted in wanted {
+            let length = wanted.length.filter(|length| *length > 0);
+            if length.is_some_and(|length| spend(&mut budget, length)) {
+                self.context.cache.need_for(self.job, wanted.file);
+                self.context.supplier.want(wanted, Fetching::Whole);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,119 @@
+//! Turns the failed trials of a worker into advice: what its machine lacks, and the cure.
+
+use std::fmt::Display;
+use std::fs::{self, File};
+use std::path::Path;
+
+use rustix::process::geteuid;
+use wire::abilities::{Ability, Lack};
+
+use crate::mount::FUSE_DEVICE;
+
+/// Is 1 if only programs with an AppArmor profile may use user namespaces, as on Ubuntu 24.04.
+const APPARMOR_RESTRICTION: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns";
+
+/// An ability whose trial has failed with this error.
+pub(super) fn failed(ability: Ability, why: impl Display) -> Lack {
+    let cure = match ability {
+        Ability::Sandbox => cure_for_namespaces(),
+        Ability::Mount => cure_for_mount(),
+        Ability::Overlay => {
+            "use Linux 5.11 or later, and set scratch_dir to a directory on ext4 or XFS".to_owned()
+        }
+        Ability::ControlGroups if is_in_container() => {
+            "give the container a control group that it may change".to_owned()
+        }
+        Ability::ControlGroups => "run it as a service: zg join FILE --service".to_owned(),
+        Ability::LocalDisk => "set scratch_dir to a directory on a local disk".to_owned(),
+    };
+
+    let why = why.to_string();
+    Lack { ability, why, cure }
+}
+
+/// An ability that a setting has turned off.
+pub(super) fn turned_off(ability: Ability, setting: &str) -> Lack {
+    Lack {
+        ability,
+        why: format!("the setting `{setting}` is false"),
+        cure: "remove that setting".to_owned(),
+    }
+}
+
+/// Logs what the worker lacks. Without namespaces it cannot mount either, so there is one cure.
+pub(super) fn settle(mut lacks: Vec<Lack>) -> Vec<Lack> {
+    lacks.sort_by_key(|lack| lack.ability);
+
+    let cure = cure_for_namespaces();
+    let has_no_namespaces = lacks.first().is_some_and(|lack| lack.cure == cure);
+    for lack in &mut lacks {
+        if lack.ability == Ability::Overlay && has_no_namespaces {
+            lack.cure.clone_from(&cure);
+        }
+
+        tracing::warn!(
+            "this worker has no {} ({}), so {}. To mend that, {}",
+            lack.ability.name(),
+            lack.why,
+            lack.ability.consequence(),
+            lack.cure
+        );
+    }
+    lacks
+}
+
+fn cure_for_namespaces() -> String {
+    let is_restricted = fs::read_to_string(APPARMOR_RESTRICTION).is_ok_and(|it| it.trim() == "1");
+    let program = node::program::installed_path().canonicalize();
+
+    match program {
+        _ if is_in_container() => {
+            "let the container create namespaces and mounts, for example with --privileged".into()
+        }
+        Ok(program) if is_restricted => format!("run: {}", apparmor_command(&program)),
+        _ if geteuid().is_root() => {
+            "start it with CAP_SYS_ADMIN, and without a filter of system calls".into()
+        }
+        _ => "start it as root, or let root allow user namespaces: \
+              sysctl user.max_user_namespaces=15000"
+            .into(),
+    }
+}
+
+/// The command that installs and loads a profile which lets this program use user namespaces.
+fn apparmor_command(program: &Path) -> String {
+    // The profiles of different programs must not replace each other.
+    let path = program.display().to_string();
+    let name = format!(
+        "zg-{}",
+        wire::hex(&content::hash_bytes(path.as_bytes()).0[..4])
+    );
+    let path = path.replace('\'', r"'\''");
+
+    format!(
+        "echo 'abi <abi/4.0>, profile {name} \"{path}\" flags=(unconfined) {{ userns, }}' \
+         | sudo tee /etc/apparmor.d/{name} | sudo apparmor_parser -r"
+    )
+}
+
+fn cure_for_mount() -> String {
+    let device = File::options().read(true).write(true).open(FUSE_DEVICE);
+    if device.is_ok() {
+        cure_for_namespaces()
+    } else if is_in_container() {
+        format!("start the container with --device {FUSE_DEVICE}, and let it mount")
+    } else {
+        format!("let root run: modprobe fuse && chmod 666 {FUSE_DEVICE}")
+    }
+}
+
+/// True in a container of Docker, Podman, Kubernetes, Apptainer or systemd.
+pub(super) fn is_in_container() -> bool {
+    let files = ["/.dockerenv", "/run/.containerenv", "/.singularity.d"];
+    let variables = ["container", "KUBERNETES_SERVICE_HOST"];
+
+    files.iter().any(|file| Path::new(file).exists())
+        || variables
+            .iter()
+            .any(|name| std::env::var_os(name).is_some())
+}
