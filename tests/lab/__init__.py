@@ -1,11 +1,12 @@
 """Machines, clusters and users for tests. `tests/README.md` shows how to use them."""
 
-from .cluster import Cluster, DevCluster
+from .cluster import KINDS, Cluster, DevCluster
 from .machine import Host, Machine, require_root
 from .shell import Person, Shell, stop, until
 from .software import REPOSITORY, copy_venv, make_venv
 
 __all__ = [
+    "KINDS",
     "REPOSITORY",
     "Cluster",
     "DevCluster",

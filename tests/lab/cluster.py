@@ -12,6 +12,28 @@ from .machine import Machine
 from .shell import Person, until
 
 SUBNET = "10.77.0"
+# The group of a user who runs a worker. As at most universities, it differs from her user id.
+STAFF_GROUP_ID = 20000
+
+# The options of `Cluster` for each kind of worker.
+KINDS = {
+    "root": {},
+    # A project below /tmp takes another path through the sandbox, which has a /tmp of its own.
+    "rootless": {"rootless": True, "homes": "/tmp"},
+    "no_fuse": {"rootless": True, "lacks": ["fuse"]},
+    "no_overlay": {"rootless": True, "lacks": ["overlay"]},
+    "no_namespaces": {"rootless": True, "lacks": ["namespaces"]},
+    "container": {"lacks": ["namespaces", "fuse", "cgroups"]},
+}
+# The commands that take something away from a machine. `deny.py` handles all other lacks.
+REMOVALS = {
+    "fuse": (
+        "mkdir /run/dev && cp -a /dev/{null,zero,full,random,urandom,tty,ptmx,fd,std*} /run/dev "
+        "&& for name in pts shm; do mkdir /run/dev/$name; mount --bind {,/run}/dev/$name; done && "
+        "mount --rbind /run/dev /dev"
+    ),
+    "cgroups": "findmnt -nl -t cgroup,cgroup2 -o target | xargs -n1 mount -o remount,bind,ro",
+}
 
 
 def hand_over(name, sender, receiver):
@@ -38,14 +60,18 @@ class Cluster(AbstractContextManager):
 
     workers: the number of workers, which offer `cpus` each.
     rootless: Ann invites the workers, and runs them as an ordinary user. They serve only her.
+    lacks: what the workers cannot use: the keys of `REMOVALS`, and the words of `deny.py`.
     delay: the seconds of a round trip to the server. Laptop and workers then have a `link`, which
         counts the traffic. With 0, it only counts.
     homes: the directory below which the laptop has its homes: /home or /tmp.
     """
 
-    def __init__(self, programs, workers=2, cpus=2, rootless=False, delay=None, homes="/home"):
+    def __init__(
+        self, programs, workers=2, cpus=2, rootless=False, lacks=(), delay=None, homes="/home"
+    ):
         self.programs = programs
         self.rootless = rootless
+        self.lacks = lacks
         self.delay = delay
         self.workers = []
         self._host_numbers = itertools.count(2)
@@ -96,25 +122,34 @@ class Cluster(AbstractContextManager):
     def join(self, machine, options=""):
         """Starts a worker with these options of `zg join`. Returns its process when it is up."""
         if self.rootless:
-            inviter = self.login("ann")
-            owner = machine.shell("ann", "ann")
-            runtime_dir = f"/run/user/{owner.user_id}"
-            machine.root.ok(f"install -d -m 700 -o ann -g ann {runtime_dir}")
-            owner.variables["XDG_RUNTIME_DIR"] = runtime_dir
+            machine.common_group_id = STAFF_GROUP_ID
+            machine.owner = machine.shell("ann", "ann")
         else:
-            inviter = self.operator
-            owner = machine.root
+            machine.owner = machine.root
 
+        for lack in self.lacks:
+            if lack in REMOVALS:
+                machine.root.ok(REMOVALS[lack])
+
+        # A worker that cannot change its user serves only the account that has invited it.
+        is_personal = self.rootless or "namespaces" in self.lacks
+        inviter = self.login("ann") if is_personal else self.operator
         inviter.ok("zg invite worker")
-        invitation = hand_over("worker", inviter, owner)
-        line = f"zg join {invitation} --name {machine.name} {options}"
-        process = owner.start("worker", line, "ready:")
+        hand_over("worker", inviter, machine.owner)
+        process = self.start_worker(machine, options)
+        self.workers.append(machine)
+        return process
+
+    def start_worker(self, machine, options=""):
+        """Runs `zg join` on a machine with an invitation. Returns the process when it is up."""
+        line = f"zg join ~/worker.invitation --name {machine.name} {options}"
+        denied = [lack for lack in self.lacks if lack not in REMOVALS]
+        process = machine.owner.start("worker", line, "ready:", denied=denied)
 
         until(
             f"{machine.name} is up",
             lambda: any(node["name"] == machine.name for node in self.operator.nodes("worker")),
         )
-        self.workers.append(machine)
         return process
 
     def login(self, name):

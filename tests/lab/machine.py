@@ -10,6 +10,7 @@ import pwd
 import shlex
 import shutil
 import subprocess
+import sys
 import tempfile
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
@@ -29,6 +30,7 @@ STOP_TIMEOUT = 40
 # The directories that are empty on a new machine, with their modes.
 PRIVATE_DIRS = {"home": 0o755, "root": 0o700, "tmp": 0o1777, "var/tmp": 0o1777, "var/lib": 0o755}
 FIRST_USER_ID = 21000
+DENY = Path(__file__).with_name("deny.py")
 
 # The first process of a machine. It reaps orphans, and waits in `cat` until the pipe closes.
 INIT = """
@@ -122,6 +124,10 @@ class Host(AbstractContextManager):
     def _user_id(self, user, home):
         return os.geteuid()
 
+    def group_id(self, user_id):
+        """The primary group of a user."""
+        return user_id
+
     def spawn(self, command, user_id, directory, **options):
         return self._popen(["setpriv", "--pdeathsig=TERM", *command], cwd=directory, **options)
 
@@ -167,9 +173,13 @@ class Machine(Host):
         self.network_of = network_of
         self.is_bare = is_bare
         self.user_ids = {"root": 0, "nobody": 65534}
+        # If this is set before users are created, it is the primary group of all of them.
+        self.common_group_id = None
         # A cluster sets these when it connects the machine.
         self.address = None
         self.link = None
+        # The shell of the user who runs the machine's worker.
+        self.owner = None
 
         super().__init__(name, programs, parent)
         self.root = self.shell("admin")
@@ -226,15 +236,25 @@ class Machine(Host):
             assert not self.is_bare, "a bare machine has only the users root and nobody"
             number = FIRST_USER_ID + len(self.user_ids)
             self.user_ids[user] = number
+            group = self.group_id(number)
             with open(self.folder / "disk/etc/passwd", "a") as users:
-                users.write(f"{user}:x:{number}:{number}::{home}:/bin/bash\n")
+                users.write(f"{user}:x:{number}:{group}::{home}:/bin/bash\n")
             with open(self.folder / "disk/etc/group", "a") as groups:
-                groups.write(f"{user}:x:{number}:\n")
+                groups.write(f"{user}:x:{group}:\n")
         return self.user_ids[user]
 
-    def spawn(self, command, user_id, directory, **options):
+    def group_id(self, user_id):
+        if self.common_group_id and FIRST_USER_ID <= user_id < self.user_ids["nobody"]:
+            return self.common_group_id
+        return user_id
+
+    def spawn(self, command, user_id, directory, denied=(), **options):
+        """Starts a command. `denied` has the words of `deny.py` for system calls that fail."""
         enter = ["nsenter", f"--target={self.pid}", "--net", "--mount", "--uts", "--ipc"]
-        as_user = [f"--setuid={user_id}", f"--setgid={user_id}"]
+        if denied:
+            enter = [sys.executable, "-I", DENY, ",".join(denied), *enter]
+        as_user = [f"--setuid={user_id}", f"--setgid={self.group_id(user_id)}"]
+
         # `nsenter --pid` would fork, and signals would then not reach the command.
         with self._namespace("pid"):
             command = [*enter, *as_user, "env", f"--chdir={directory}", *command]

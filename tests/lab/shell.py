@@ -51,6 +51,8 @@ class Shell:
     interpreter = ("bash", "-c")
     # Time limit of one line, in seconds.
     timeout = 300
+    # Time until a command of `start` must be ready, in seconds.
+    start_timeout = 120
 
     def __init__(self, machine, home, user_id, variables):
         self.machine = machine
@@ -100,21 +102,21 @@ class Shell:
         assert ended.code == 0 and all(word in ended.error for word in words), f"{line}\n{ended}"
         return ended.output
 
-    def start(self, name, line, ready=None):
+    def start(self, name, line, ready=None, **options):
         """Starts a command that writes to the log `name`, and waits until it prints `ready`.
 
-        Returns its `Popen`. Signals reach the command itself.
+        Returns its `Popen`. Signals reach the command itself. The options are those of `spawn`.
         """
         with open(self._log_path(name), "a") as log:
             begin = len(self.log(name))
-            process = self.spawn(f"exec {line}", stdout=log, stderr=log)
+            process = self.spawn(f"exec {line}", stdout=log, stderr=log, **options)
 
         def is_ready():
             assert process.poll() is None, f"{line}\nhas ended:\n{self.log(name)}"
             return ready in self.log(name)[begin:]
 
         if ready:
-            until(f"`{line}` prints '{ready}'", is_ready)
+            until(f"`{line}` prints '{ready}'", is_ready, self.start_timeout)
         return process
 
     def log(self, name):
@@ -149,7 +151,7 @@ class Shell:
     def give(self, path):
         """Makes the user the owner of the files that the test has created below `path`."""
         if self.user_id != os.geteuid():
-            owner = f"{self.user_id}:{self.user_id}"
+            owner = f"{self.user_id}:{self.machine.group_id(self.user_id)}"
             subprocess.run(["chown", "-hR", "--from=0", owner, path], check=True)
 
     def activate(self, venv):
@@ -187,14 +189,19 @@ class Person(Shell):
                 found[str(path.relative_to(self.folder))] = (content, path.lstat().st_mode)
         return found
 
+    def try_locally(self, command):
+        """Runs a command in a copy of the folder. Returns how it ended, and the files after it."""
+        self.ok(f"cd .. && mv '{self.folder}' original && cp -a original '{self.folder}'")
+        ended = self.run(command)
+        files = self.files()
+        self.ok(f"cd .. && rm -rf '{self.folder}' && mv original '{self.folder}'")
+        return ended, files
+
     def compare(self, command, options="", code=0):
         """Runs a command locally and through `zg run`, and expects the same outputs and files."""
-        self.ok(f"cd .. && mv '{self.folder}' original && cp -a original '{self.folder}'")
-        local = self.run(command)
-        local_files = self.files()
+        local, local_files = self.try_locally(command)
         assert local.code == code, f"{command}\n{local}"
 
-        self.ok(f"cd .. && rm -rf '{self.folder}' && mv original '{self.folder}'")
         remote = self.run(f"zg -q run --get . {options} -- {command}")
         remote_files = self.files()
         assert remote == local, f"{command}\nlocal: {local}\nremote: {remote}"

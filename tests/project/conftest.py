@@ -1,17 +1,46 @@
-"""Each comparison runs on both kinds of workers."""
+"""Each comparison runs on several kinds of workers."""
 
 import pytest
 
-from lab import Cluster
+from lab import KINDS, Cluster
+from no_sandbox import PersonWithoutSandbox
 
-CLUSTERS = {
-    "root": {},
-    # A project below /tmp takes another path through the sandbox, which has a /tmp of its own.
-    "rootless": {"rootless": True, "homes": "/tmp"},
-}
+# These files run on all kinds. To save time, other tests run on `USUAL_KINDS`.
+ON_ALL_KINDS = ["test_projects.py", "test_workers.py"]
+USUAL_KINDS = ["root", "rootless"]
+# These tests also run on `COPYING_KINDS`, because their chunks have files of their own.
+ON_COPYING_KINDS = [
+    "test_each_chunk_gets_only_its_own_files",
+    "test_one_changed_sample_runs_one_chunk_of_each_stage",
+]
+COPYING_KINDS = ["no_overlay", "no_namespaces"]
+# This test is slow, and a container refuses its commands just as the kind `no_namespaces` does.
+NOT_IN_A_CONTAINER = "test_a_venv_with_numpy_and_editable_packages"
 
 
-@pytest.fixture(scope="module", params=CLUSTERS)
+def pytest_generate_tests(metafunc):
+    if "cluster" not in metafunc.fixturenames:
+        return
+
+    if metafunc.definition.name == NOT_IN_A_CONTAINER:
+        kinds = [kind for kind in KINDS if kind != "container"]
+    elif metafunc.definition.path.name in ON_ALL_KINDS:
+        kinds = list(KINDS)
+    elif metafunc.definition.name in ON_COPYING_KINDS:
+        kinds = USUAL_KINDS + COPYING_KINDS
+    else:
+        kinds = USUAL_KINDS
+    metafunc.parametrize("cluster", kinds, indirect=True, scope="module")
+
+
+@pytest.fixture(scope="module")
 def cluster(request, programs):
-    with Cluster(programs, **CLUSTERS[request.param]) as cluster:
+    with Cluster(programs, **KINDS[request.param]) as cluster:
         yield cluster
+
+
+@pytest.fixture
+def ann(ann, cluster, request):
+    if "namespaces" not in cluster.lacks:
+        return ann
+    return PersonWithoutSandbox(ann, request.node.originalname)

@@ -1,0 +1,86 @@
+"""The comparisons that cannot hold on a worker without a sandbox, and what must happen instead.
+
+A listed command still runs, and the test goes on after it. All others are judged as on any worker.
+"""
+
+import re
+
+from lab import Person
+
+# The directory in which such a worker runs a program.
+WORKERS_PATH = re.compile(r"/\S+/slot/\d+/zg/work")
+
+# For each test, the commands that print the path of the folder. They must equal a local run apart
+# from that path, and `zg run` must print its note.
+PRINT_THEIR_PATH = {
+    "test_an_r_script_with_a_library_of_functions": ["Rscript analyse.R"],
+    "test_a_wrapper_script_finds_its_neighbours": ["bin/count.sh"],
+    "test_surprises_are_named": ["./w.sh"],
+}
+
+# For each test, the commands that need a path which the worker lacks. They must fail, and say why.
+MUST_FAIL = {
+    # The venv has an editable package outside of the folder.
+    "test_a_venv_with_numpy_and_editable_packages": [
+        "train.py",
+        "f2py",
+        "pip list",
+        "zg job ls last",
+        "touch .venv/x",
+        "python -c",
+    ],
+    "test_an_environment_that_a_job_has_built": ["--no-input -- say"],
+    "test_a_wrapper_script_finds_its_neighbours": ["../tools/run.sh", 'cat "$PWD/bin/lib.sh"'],
+}
+
+
+class PersonWithoutSandbox(Person):
+    """Continues the session of `person`, in the test that has this name."""
+
+    def __init__(self, person, test):
+        vars(self).update(vars(person))
+        self.test = test
+
+    def _is_listed(self, table, line):
+        return any(part in line for part in table.get(self.test, []))
+
+    def _expect_refusal(self, line):
+        ended = self.run(line)
+        assert ended.code != 0 and not ended.output, f"{line}\n{ended}"
+        if "zg run" in line:
+            assert "cannot run the program" in ended.error, f"{line}\n{ended}"
+            assert "sandbox" in ended.error, f"{line}\n{ended}"
+
+    def ok(self, line, expected=None):
+        if self._is_listed(MUST_FAIL, line):
+            return self._expect_refusal(line)
+        return super().ok(line, expected)
+
+    def notes(self, line, *words):
+        if self._is_listed(MUST_FAIL, line):
+            return self._expect_refusal(line)
+        return super().notes(line, *words)
+
+    def fails(self, line, *words):
+        if self._is_listed(MUST_FAIL, line):
+            return self._expect_refusal(line)
+        return super().fails(line, *words)
+
+    def compare(self, command, options="", code=0):
+        line = f"zg run --get . {options} -- {command}"
+        if self._is_listed(MUST_FAIL, command):
+            return self._expect_refusal(line)
+        if not self._is_listed(PRINT_THEIR_PATH, command):
+            return super().compare(command, options, code)
+
+        local, local_files = self.try_locally(command)
+        remote = self.run(line)
+        assert remote.code == local.code == code, f"{command}\nlocal: {local}\nremote: {remote}"
+        assert self.files() == local_files, command
+
+        lines = WORKERS_PATH.sub(str(self.folder), remote.error).splitlines(keepends=True)
+        notes = [text for text in lines if text.startswith("zg: ")]
+        assert "".join(text for text in lines if text not in notes) == local.error, command
+        assert WORKERS_PATH.sub(str(self.folder), remote.output) == local.output, command
+        assert any(re.search(r"worker\d", note) and "sandbox" in note for note in notes), remote
+        return local.output
