@@ -1,0 +1,288 @@
+"""A worker takes what its machine allows. With less it may be slower, but it is never wrong."""
+
+import itertools
+import os
+import shutil
+
+import pytest
+
+from lab import KINDS, REPOSITORY, stop, until
+from programs import change
+
+MB = 1_000_000
+
+
+@pytest.fixture
+def first_project(ann):
+    shutil.copytree(REPOSITORY / "examples/first-project", ann.folder, dirs_exist_ok=True)
+    ann.give(ann.folder)
+
+
+def worker_info(cluster):
+    worker = cluster.operator.nodes("worker")[0]
+    return cluster.operator.json(f"node info {worker['id']}", "node")["machine"]
+
+
+def lacks(cluster):
+    """The abilities that the first worker reports as missing, of those that a kind decides."""
+    reported = {lack["ability"] for lack in worker_info(cluster)["lacks"]}
+    return reported & {"sandbox", "mount", "overlay"}
+
+
+def files_below(folder):
+    """The content and mode of each file, and the target of each link."""
+    found = {}
+    for path in folder.rglob("*"):
+        name = str(path.relative_to(folder))
+        if path.is_symlink():
+            found[name] = os.readlink(path)
+        elif path.is_file():
+            found[name] = (path.read_bytes(), path.stat().st_mode)
+    return found
+
+
+def test_a_worker_loses_only_the_abilities_that_it_is_denied(cluster):
+    if "namespaces" in cluster.lacks:
+        assert {"sandbox", "mount"} <= lacks(cluster)
+    else:
+        assert lacks(cluster) == {{"fuse": "mount"}.get(lack, lack) for lack in cluster.lacks}
+
+
+def test_only_a_run_without_a_sandbox_gets_a_note(cluster, ann):
+    ann.write({"data": "hello\n"})
+    line = "run --node worker2 --array 1-3 -- cat data"
+
+    notes = ann.run(f"zg {line}").error
+    explanation = ann.ok("zg job explain last")
+
+    expected = 1 if "namespaces" in cluster.lacks else 0
+    for text in [notes, explanation]:
+        about_sandbox = [line for line in text.splitlines() if "sandbox" in line]
+        assert len(about_sandbox) == expected, text
+        assert all("worker2" in line for line in about_sandbox), text
+    assert ann.run(f"zg -q {line}") == (0, "hello\n" * 3, "")
+
+
+def test_a_changed_input_and_a_new_file_beside_inputs_come_back(ann, first_project):
+    # Its `line.json` is an input of the next run.
+    ann.ok("rm .*ignore; python3 train.py")
+
+    ann.compare("python3 train.py --lr 0.1")
+    ann.compare("python3 train.py --out data/new.json")
+
+
+def test_inputs_are_real_files(ann, first_project):
+    assert ann.compare("sh -c 'find data -type f | sort'")
+    assert ann.compare("sh -c 'grep -rc , data | sort'")
+    assert ann.compare("sh -c 'tar -c data/north.csv | tar -xO'")
+
+
+def test_chunks_that_run_at_once_do_not_share_their_files(ann):
+    ann.write({"cfg": "0\n"})
+    ann.ok("zg run -k --param n=1-4 --shell 'echo {n} > cfg; sleep 1; cat cfg'", "1\n2\n3\n4\n")
+
+
+def test_each_chunk_gets_pristine_inputs_and_returns_only_its_own_changes(ann):
+    ann.write({"a": "the first file\n", "dir/b": "the other file\n", "other/b": "a third\n"})
+    ann.ok("ln -s a link; mkdir empty")
+    shutil.copy(change.__file__, ann.folder)
+    ann.give(ann.folder)
+    command = "python3 -IS change.py"
+    names = [function.__name__ for function in change.CHANGES]
+
+    pristine = files_below(ann.folder)
+    expected = {}
+    for name in names:
+        ann.ok(f"cp -a . ../{name} && cd ../{name} && {command} {name}")
+        after = files_below(ann.home / name)
+        expected[name] = {path: file for path, file in after.items() if pristine.get(path) != file}
+
+    # Each change comes before each other one, so no change hides what another has left behind.
+    rows = [name for pair in itertools.combinations(names, 2) for name in pair]
+    ann.write({"../rows": "\n".join(rows)})
+    ann.ok(
+        f"zg run --each-line ../rows --input . --get ../got -- {command} {{line}}",
+        ann.ok(f"{command} nothing") * len(rows),
+    )
+
+    for number, name in enumerate(rows, 1):
+        assert files_below(ann.home / f"got/{number:03}") == expected[name], f"{number}: {name}"
+
+
+def test_a_chunk_with_its_own_file_sees_the_folder_but_no_file_of_another(ann):
+    names = [f"{number:02}" for number in range(40)]
+    ann.write({f"in/{name}.txt": f"{name}\n" for name in names} | {"header": "head\n"})
+    script = "find . -type f | sort; cat header {file} > copy; cp copy {file}; echo > header"
+
+    ann.ok(
+        f"zg run -k --input . --each-file 'in/*.txt' --get ../got --shell '{script}'",
+        "".join(f"./header\n./in/{name}.txt\n" for name in names),
+    )
+
+    for number, name in enumerate(names, 1):
+        got = ann.home / f"got/{number:02}"
+        assert set(files_below(got)) == {"copy", "header", f"in/{name}.txt"}
+        assert (got / f"in/{name}.txt").read_text() == f"head\n{name}\n"
+
+
+def test_a_venv_in_the_folder_runs_its_own_packages(ann):
+    ann.ok("python3 -m venv --without-pip .venv")
+    ann.ok("cd .venv/lib/*/site-packages && echo 'print(42)' > answer.py")
+    ann.write({"job.py": "import answer\n"})
+
+    assert ann.compare(".venv/bin/python job.py") == "42\n"
+    ann.profile = ". .venv/bin/activate; "
+    assert ann.compare("python job.py") == "42\n"
+
+
+def test_an_output_pattern_does_not_match_unchanged_inputs(ann):
+    ann.write({"read.txt": "1\n", "changed.txt": "2\n"})
+
+    ann.ok("zg run --output '*.txt' --get ../got --shell 'cat read.txt | tee changed.txt new.txt'")
+    assert set(files_below(ann.home / "got")) == {"changed.txt", "new.txt"}
+
+    ann.fails("zg run --output '*.txt' -- cat read.txt", "*.txt")
+
+
+def test_a_chunk_that_writes_to_the_input_directory_fails_alone(ann):
+    ann.write({"data": "pristine\n"})
+    read = 'cat data "$ZG_INPUT_DIR/data"'
+    write = 'chmod u+w "$ZG_INPUT_DIR/data"; echo spoiled >> "$ZG_INPUT_DIR/data"'
+    run = "zg run --node worker1 --jobs 1"
+
+    ended = ann.run(f"{run} --array 1-4 --shell '{read}; [ $ZG_CHUNK = 2 ] || exit 0; {write}'")
+
+    assert ended.output == "pristine\n" * 8, ended
+    assert ended.code != 0 and "1 of 4 chunks" in ended.error, ended
+    ann.ok(f"{run} --shell '{read}'", "pristine\n" * 2)
+
+
+def test_a_program_has_no_capabilities_unless_it_is_root(cluster, ann):
+    ann.write({"data": ""})
+    command = "grep -hE '^Cap(Inh|Prm|Eff|Amb)' data /proc/self/status | cut -f 2"
+
+    # Without a sandbox, a program has the user of the worker.
+    if "namespaces" in cluster.lacks and not cluster.rootless:
+        ann.ok("zg run -- id -u", "0\n")
+    else:
+        ann.ok(f"zg run -- {command}", "0000000000000000\n" * 4)
+
+
+def test_a_program_sees_a_mount_that_is_newer_than_the_worker(cluster, ann):
+    root = cluster.workers[0].root
+    ann.write({"data": ""})
+    line = "zg run --node worker1 -- cat data /var/lib/late/file"
+    root.ok("mkdir /var/lib/late; echo below > /var/lib/late/file")
+    ann.ok(line, "below\n")
+
+    root.ok("mount -t tmpfs late /var/lib/late; echo mounted > /var/lib/late/file")
+
+    ann.ok(line, "mounted\n")
+
+
+def test_the_doctor_finds_a_worker_that_runs_jobs(cluster):
+    cluster.operator.ok("zg doctor")
+
+
+@pytest.mark.parametrize("kind", ["root", "rootless"])
+def test_a_run_with_no_sandbox_has_real_files_and_setuid_programs(start_cluster, kind):
+    cluster = start_cluster(workers=0, **KINDS[kind])
+    machine = cluster.add_machine("worker1")
+    process = cluster.join(machine, "--cpus 2")
+    ann = cluster.login("ann")
+    cluster.operator.ok("zg user set-operator ann")
+
+    # Without a sandbox, a program has the user of the worker.
+    if cluster.rootless:
+        cluster.operator.ok(f"zg user set-unix-user ann ann:{ann.user_id}")
+    else:
+        cluster.operator.ok("zg user set-unix-user ann root:0")
+        stop(process)
+        machine.root.ok("sed -i '1i allow_root = true' /var/lib/ziggurat/worker/settings.toml")
+        cluster.start_worker(machine, "--cpus 2")
+
+    ann.write({"data/old": "old\n"})
+
+    ann.compare("sh -c 'find data -type f; echo more | tee -a data/old data/new'", "--no-sandbox")
+    ann.ok(
+        "zg run --no-sandbox -k --param n=1-2 --shell 'echo {n} > data/old; sleep 1; cat data/old'",
+        "1\n2\n",
+    )
+
+    if cluster.rootless:
+        machine.root.ok("install -m 4755 /usr/bin/id /var/lib/id")
+        ann.ok("zg run --no-sandbox -- /var/lib/id -u", "0\n")
+
+
+@pytest.mark.parametrize("lacks", [["pidfd"], ["pidfd", "namespaces"]], ids="+".join)
+def test_a_program_below_a_shell_gets_sigterm_without_pidfd_open(start_cluster, lacks):
+    ann = start_cluster(workers=1, rootless=True, lacks=lacks).login("ann")
+    ann.write({"save.sh": "trap 'echo saved; exit' TERM\nsleep 100 & wait\n"})
+
+    ended = ann.run("zg run --time-limit 2s --grace 10s --shell 'sh save.sh; true'")
+
+    assert ended.code != 0 and ended.output == "saved\n", ended
+
+
+# On this disk, the worker allows 50 MiB for copies. Without FUSE, it needs one more for the job.
+@pytest.mark.parametrize("kind, mebibytes", [("no_overlay", 32), ("no_namespaces", 20)])
+def test_only_as_many_chunks_run_as_copies_fit_the_disk(start_cluster, kind, mebibytes):
+    cluster = start_cluster(workers=0, **KINDS[kind])
+    machine = cluster.add_machine("worker1")
+    machine.root.ok(
+        "truncate -s 200M disk && mkfs.ext4 -q -m 0 disk && mkdir /var/lib/small && "
+        "mount -o loop disk /var/lib/small && chmod 1777 /var/lib/small"
+    )
+    cluster.join(machine, "--cpus 2 --dir /var/lib/small/worker")
+    ann = cluster.login("ann")
+    ann.ok(f"head -c {mebibytes}M /dev/urandom > data")
+
+    output = ann.ok("zg run --array 1-4 --shell 'date +%s.%N; sleep 1; wc -c < data; date +%s.%N'")
+
+    words = [float(word) for word in output.split()]
+    assert words[1::3] == [mebibytes << 20] * 4
+    spans = sorted(zip(words[0::3], words[2::3]))
+    assert all(end <= begin for (_, end), (begin, _) in itertools.pairwise(spans)), spans
+    assert worker_info(cluster)["scratch"].startswith("/var/lib/small/")
+
+
+def test_a_users_worker_fetches_little_of_a_large_venv(start_cluster):
+    cluster = start_cluster(workers=1, rootless=True, delay=0)
+    ann = cluster.login("ann")
+    ann.write({"job.py": "import json, sys\nprint(json.dumps(sys.prefix))\n"})
+    ann.ok("python3 -m venv --without-pip .venv")
+    ann.ok(
+        "cd .venv/lib/*/site-packages; mkdir large; "
+        "head -c 40M /dev/urandom | split -b 1M - large/library; "
+        "head -c 10M /dev/urandom | split -b 10K -a 3 - large/module"
+    )
+    ann.activate(ann.folder / ".venv")
+
+    with cluster.workers[0].link.measure() as traffic:
+        ann.ok("zg run -- python job.py", ann.ok("python job.py"))
+
+    assert traffic.bytes_down < 3 * MB
+
+
+def test_a_users_worker_has_its_mount_again_after_a_restart_and_a_crash(start_cluster):
+    cluster = start_cluster(workers=0, rootless=True)
+    machine = cluster.add_machine("worker1")
+    process = cluster.join(machine)
+    ann = cluster.login("ann")
+
+    def check_mount(word):
+        ann.write({"data": word})
+        ann.ok("zg run -- cat data", word)
+        assert lacks(cluster) == set()
+        machine.owner.ok(f"ls {worker_info(cluster)['mount']}/job")
+
+    check_mount("started")
+
+    cluster.operator.ok("zg node restart --all --wait")
+    check_mount("restarted")
+
+    process.kill()
+    process.wait()
+    until("all its processes have ended", lambda: machine.root.run("pgrep -u ann").code == 1)
+    cluster.start_worker(machine)
+    check_mount("killed")
