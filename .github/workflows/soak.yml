@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [seeds, nemesis, upgrade, mutants, fuzz, slow, docker, servers, tools, slurm, packages]
+        part: [seeds, nemesis, upgrade, mutants, fuzz, slow, docker, servers, tools, slurm, packages, vm]
     steps:
       - uses: actions/checkout@v5
         with:

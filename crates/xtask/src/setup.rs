@@ -71,6 +71,15 @@ pub(crate) const CONTAINER_SYSTEMS: &[&str] = &[
     "systemd-container",
 ];
 
+/// The programs that build a virtual machine, boot it, and log in to it.
+pub(crate) const VIRTUAL_MACHINE: &[&str] = &[
+    "binutils",
+    "e2fsprogs",
+    "mmdebstrap",
+    "openssh-client",
+    "qemu-system-x86",
+];
+
 /// Installs what `cargo xtask test` needs.
 pub(crate) fn setup() -> Result {
     for_check()?;

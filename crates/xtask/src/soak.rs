@@ -69,6 +69,11 @@ const PARTS: &[Part] = &[
         summary: "the packages with systemd, Slurm, Kubernetes, S3 and HDFS",
         run: packages,
     },
+    Part {
+        name: "vm",
+        summary: "the README on a real Debian, with NFS, podman and a power cut",
+        run: vm,
+    },
 ];
 
 const DOCKER: &str = "test(soak::docker::)";
@@ -191,6 +196,14 @@ fn packages(arguments: &[&str]) -> Result {
 
     let python = setup::pytest()?;
     execute(pytest(&python)?.args(["-m", "packages"]).args(arguments))
+}
+
+fn vm(arguments: &[&str]) -> Result {
+    setup::install(setup::VIRTUAL_MACHINE)?;
+    let python = setup::pytest()?;
+
+    test::build()?;
+    execute(pytest(&python)?.args(["-m", "vm"]).args(arguments))
 }
 
 #[cfg(test)]
