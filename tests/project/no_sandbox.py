@@ -8,7 +8,7 @@ import re
 from lab import Person
 
 # The directory in which such a worker runs a program.
-WORKERS_PATH = re.compile(r"/\S+/slot/\d+/zg/work")
+WORKERS_PATH = re.compile(r"/\S+/slot/\d+-\w+/zg/work")
 
 # For each test, the commands that print the path of the folder. They must equal a local run apart
 # from that path, and `zg run` must print its note.
@@ -30,6 +30,7 @@ MUST_FAIL = {
         "python -c",
     ],
     "test_an_environment_that_a_job_has_built": ["--no-input -- say"],
+    "test_each_chunk_gets_only_its_own_files": ["*/*.txt | zg", '"$PWD"/clips/1?.avi | zg'],
     "test_a_wrapper_script_finds_its_neighbours": ["../tools/run.sh", 'cat "$PWD/bin/lib.sh"'],
 }
 
@@ -48,8 +49,7 @@ class PersonWithoutSandbox(Person):
         ended = self.run(line)
         assert ended.code != 0 and not ended.output, f"{line}\n{ended}"
         if "zg run" in line:
-            assert "cannot run the program" in ended.error, f"{line}\n{ended}"
-            assert "sandbox" in ended.error, f"{line}\n{ended}"
+            assert re.search(r"zg: cannot .* sandbox", ended.error), f"{line}\n{ended}"
 
     def ok(self, line, expected=None):
         if self._is_listed(MUST_FAIL, line):

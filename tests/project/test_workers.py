@@ -135,6 +135,51 @@ def test_a_venv_in_the_folder_runs_its_own_packages(ann):
     assert ann.compare("python job.py") == "42\n"
 
 
+def test_a_script_with_the_path_of_its_folder_never_misses_the_files(cluster, ann):
+    script = f"import glob\nprint(len(glob.glob('{ann.folder}/data/*')))\n"
+    ann.write({"data/a": "", "count.py": script})
+
+    if "namespaces" in cluster.lacks:
+        ann.fails("zg run -- python3 count.py", "count.py names", "sandbox")
+    else:
+        assert ann.compare("python3 count.py") == "1\n"
+
+
+def test_an_editable_package_and_the_tools_of_a_venv_are_the_chunks_own(cluster, ann):
+    ann.write({"src/answer.py": "print(2)\n", "job.py": "import answer\n"})
+    ann.ok("python3 -m venv --without-pip .venv")
+    ann.ok('cd .venv/lib/*/site-packages && echo "$OLDPWD/src" > editable.pth')
+    ann.write({".venv/bin/tool": f"#!/bin/sh\nexec '{ann.folder}/.venv/bin/python' job.py\n"})
+    ann.profile = ". .venv/bin/activate; "
+
+    # The worker has another version of the project.
+    source = f"'{ann.folder}/src'"
+    cluster.workers[0].root.ok(f"mkdir -p {source} && echo 'print(1)' > {source}/answer.py")
+
+    assert ann.compare("tool", "--node worker1") == "2\n"
+    assert ann.compare("sh -c 'echo \"print(33)\" > src/answer.py; tool'") == "33\n"
+
+
+def test_a_path_in_an_earlier_result_never_leads_into_another_chunk(cluster, ann):
+    ann.write({"data": ""})
+    run = "zg run --node worker1 --input ."
+    ann.ok(f"{run} --get . --shell 'pwd > configured'")
+
+    build = 'cd "$(cat configured)" && echo {n} > data && sleep 1 && cat data'
+    line = f"{run} -k --param n=1-2 --shell '{build}'"
+    if "namespaces" in cluster.lacks:
+        ann.fails(line, "2 of 2 chunks")
+    else:
+        ann.ok(line, "1\n2\n")
+
+
+def test_a_file_beside_the_folder_is_not_lost_in_the_slot(start_cluster):
+    ann = start_cluster(workers=1, **KINDS["no_namespaces"]).login("ann")
+    ann.write({"save.sh": "echo result > ../result\n"})
+
+    ann.fails("zg run -- sh save.sh", "../result")
+
+
 def test_an_output_pattern_does_not_match_unchanged_inputs(ann):
     ann.write({"read.txt": "1\n", "changed.txt": "2\n"})
 
@@ -144,7 +189,7 @@ def test_an_output_pattern_does_not_match_unchanged_inputs(ann):
     ann.fails("zg run --output '*.txt' -- cat read.txt", "*.txt")
 
 
-def test_a_chunk_that_writes_to_the_input_directory_fails_alone(ann):
+def test_no_chunk_finishes_with_an_input_that_another_has_changed(cluster, ann):
     ann.write({"data": "pristine\n"})
     read = 'cat data "$ZG_INPUT_DIR/data"'
     write = 'chmod u+w "$ZG_INPUT_DIR/data"; echo spoiled >> "$ZG_INPUT_DIR/data"'
@@ -152,8 +197,11 @@ def test_a_chunk_that_writes_to_the_input_directory_fails_alone(ann):
 
     ended = ann.run(f"{run} --array 1-4 --shell '{read}; [ $ZG_CHUNK = 2 ] || exit 0; {write}'")
 
-    assert ended.output == "pristine\n" * 8, ended
-    assert ended.code != 0 and "1 of 4 chunks" in ended.error, ended
+    assert ended.code != 0, ended
+    if "namespaces" in cluster.lacks:
+        assert "3 of 4 chunks" in ended.error and "ZG_INPUT_DIR" in ended.error, ended
+    else:
+        assert "1 of 4 chunks" in ended.error and ended.output == "pristine\n" * 8, ended
     ann.ok(f"{run} --shell '{read}'", "pristine\n" * 2)
 
 
@@ -207,6 +255,11 @@ def test_a_run_with_no_sandbox_has_real_files_and_setuid_programs(start_cluster,
     ann.ok(
         "zg run --no-sandbox -k --param n=1-2 --shell 'echo {n} > data/old; sleep 1; cat data/old'",
         "1\n2\n",
+    )
+
+    ann.ok(
+        """zg run --no-sandbox --input . --shell 'cat "$(realpath $ZG_INPUT_DIR)"/data/new'""",
+        "more\n",
     )
 
     if cluster.rootless:

@@ -543,7 +543,7 @@ impl Shell {
                     let frame = self.outputs.reader.empty(&answer);
                     return self.perform(Action::Send { to, frame });
                 }
-                let path = self.directory.stream(slot, stream);
+                let path = directory::stream_of(&self.runs.slots.at(slot).path, stream);
                 self.outputs.reader.request(ReadRequest {
                     to,
                     slot,

@@ -61,7 +61,10 @@ fn only_as_many_chunks_run_as_copies_of_their_inputs_fit_the_disk() {
     );
 
     let done = worker.ends(job(J1), 0, RunEnd::Code(0));
-    assert!(done.contains(&"start j1.2 attempt 1 in 0".into()), "{done:?}");
+    assert!(
+        done.contains(&"start j1.2 attempt 1 in 0".into()),
+        "{done:?}"
+    );
 }
 
 #[test]

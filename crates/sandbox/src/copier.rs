@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsString};
 use std::fs::{self, File, FileType, Metadata, Permissions};
-use std::io::{self, ErrorKind, PipeReader, Read, Write};
+use std::io::{self, ErrorKind, PipeReader, Read, Seek, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
@@ -26,6 +26,7 @@ use crate::child;
 use crate::credentials::Credentials;
 use crate::path::descriptor_path;
 use crate::protocol::{MESSAGE_SIZE_MAX, StartError};
+use crate::relocation::Relocation;
 use crate::stamp::Stamps;
 
 /// The working directory, and a name beside it, relative to the slot's `zg`.
@@ -42,6 +43,8 @@ pub struct CopyOrder {
     /// The paths in the working directory at which this run has other inputs than the previous one.
     #[bilrost(tag(1), encoding(unpacked<CText>))]
     pub renewed: Vec<CString>,
+    #[bilrost(2)]
+    pub relocation: Option<Relocation>,
 }
 
 /// What the slot process opens for the copier.
@@ -147,6 +150,7 @@ fn copy_inputs(order: &CopyOrder, files: &CopyFiles) -> Result<(), CopyError> {
         inputs: Path::new(&descriptor_path(&files.inputs)).join("."),
         work: WORK.into(),
         renewed: renewed.collect(),
+        relocation: order.relocation.as_ref(),
         old: Stamps::read(&files.stamps),
         new: Stamps::default(),
     };
@@ -165,6 +169,7 @@ struct Mirror<'a> {
     work: PathBuf,
     /// See `CopyOrder::renewed`.
     renewed: Vec<&'a Path>,
+    relocation: Option<&'a Relocation>,
     /// The stamps from before the previous run.
     old: Stamps,
     new: Stamps,
@@ -227,7 +232,7 @@ impl Mirror<'_> {
             let is_root = path.as_os_str().is_empty();
             let mode = if is_root { WORK_MODE } else { input.mode() };
             set_directory_mode(CWD, &copy, mode)?;
-            copy_time(&input, &copy)?;
+            set_time(&copy, time_of(&input))?;
             found = fs::symlink_metadata(&copy)?;
         }
 
@@ -242,13 +247,49 @@ impl Mirror<'_> {
             Some(found) if self.is_intact(path, &found) => found,
             Some(_) | None => {
                 remove_tree(&copy)?;
-                copy_file(&self.inputs.join(path), &copy)?;
+                self.copy_file(path, &copy)?;
                 fs::symlink_metadata(&copy)?
             }
         };
 
         self.new.insert(path.as_os_str().as_bytes(), &found);
         Ok(())
+    }
+
+    fn copy_file(&self, path: &Path, to: &Path) -> io::Result<()> {
+        let from = self.inputs.join(path);
+        let input = fs::symlink_metadata(&from)?;
+        if input.is_symlink() {
+            symlink(fs::read_link(from)?, to)?;
+            return set_time(to, time_of(&input));
+        }
+        if !input.is_file() {
+            return Err(io::Error::other("it is not a regular file"));
+        }
+
+        let mut from = File::open(from)?;
+        let mut options = File::options();
+        let mut copy = options.write(true).create_new(true).mode(0o600).open(to)?;
+        let mut time = time_of(&input);
+        if let Some(relocation) = self.relocation.filter(|it| it.covers(path, input.len())) {
+            let mut content = Vec::new();
+            from.read_to_end(&mut content)?;
+            let adapted = relocation.adapt(&content);
+            copy.write_all(&adapted)?;
+
+            // Python would trust the bytecode of a file with the same length and time.
+            time.tv_sec += i64::from(adapted != content);
+        } else {
+            io::copy(&mut from, &mut copy)?;
+        }
+        if from.stream_position()? != input.len() {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        copy.set_permissions(Permissions::from_mode(input.mode()))?;
+
+        // A network file system writes the data when the file is closed, which changes its time.
+        drop(copy);
+        set_time(to, time)
     }
 
     /// True if a copy is unchanged, and so is its input.
@@ -266,38 +307,19 @@ impl Mirror<'_> {
     }
 }
 
-fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
-    let input = fs::symlink_metadata(from)?;
-    if input.is_symlink() {
-        symlink(fs::read_link(from)?, to)?;
-        return copy_time(&input, to);
+fn time_of(file: &Metadata) -> Timespec {
+    Timespec {
+        tv_sec: file.mtime(),
+        tv_nsec: file.mtime_nsec(),
     }
-    if !input.is_file() {
-        return Err(io::Error::other("it is not a regular file"));
-    }
-
-    let mut options = File::options();
-    let mut copy = options.write(true).create_new(true).mode(0o600).open(to)?;
-    if io::copy(&mut File::open(from)?, &mut copy)? != input.len() {
-        return Err(ErrorKind::UnexpectedEof.into());
-    }
-    copy.set_permissions(Permissions::from_mode(input.mode()))?;
-
-    // A network file system writes the data when the file is closed, which changes its time.
-    drop(copy);
-    copy_time(&input, to)
 }
 
-fn copy_time(from: &Metadata, to: &Path) -> io::Result<()> {
-    let time = Timespec {
-        tv_sec: from.mtime(),
-        tv_nsec: from.mtime_nsec(),
-    };
+fn set_time(path: &Path, time: Timespec) -> io::Result<()> {
     let times = Timestamps {
         last_access: time,
         last_modification: time,
     };
-    Ok(utimensat(CWD, to, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+    Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 /// Removes the group, the access control lists and the other attributes that a program has given
@@ -360,6 +382,7 @@ mod tests {
                 inputs: self.dir.path().join("in"),
                 work: self.dir.path().join("work"),
                 renewed: renewed.iter().map(Path::new).collect(),
+                relocation: None,
                 old: std::mem::take(&mut self.stamps),
                 new: Stamps::default(),
             };

@@ -41,6 +41,7 @@ mod path;
 pub mod process;
 mod process_tree;
 mod protocol;
+pub mod relocation;
 mod root;
 mod sandbox;
 mod setup;
@@ -58,7 +59,7 @@ pub use group::{Group, Groups, own_memory_limit};
 pub use lease::{boot_time_us, is_slot_in_use};
 pub use link::{SlotEvent, SlotLink, WORKER_EXECUTABLE, WORKER_NAME};
 pub use pack::{OUTPUTS_MAX, PackManifest, PackOrder, PackScope, PackedFile, WorkingDirectory};
-pub use path::SLOT;
+pub use path::{SLOT, SLOT_DIRECTORIES};
 pub use process_tree::{Ancestry, is_ending, origin_of};
 pub use protocol::{
     ENGINE_AWAY, NulByte, ShownDirectory, SlotCommand, SlotReport, SlotSettings, StartError,

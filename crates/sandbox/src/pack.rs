@@ -25,6 +25,7 @@ use crate::c_text::CText;
 use crate::child;
 use crate::credentials::Credentials;
 use crate::group::GroupExit;
+use crate::relocation::Relocation;
 use crate::shared_inputs::SharedInputs;
 pub use manifest::{OUTPUTS_MAX, PackManifest, PackedFile};
 
@@ -105,6 +106,9 @@ pub struct PackOrder {
     /// The run fails if one of these has changed.
     #[bilrost(17)]
     pub shared_inputs: Vec<SharedInputs>,
+    /// Set if the program saw its folder at another path.
+    #[bilrost(18)]
+    pub relocation: Option<Relocation>,
 }
 
 /// What the slot process opens for the packer. No program can change any of these paths.

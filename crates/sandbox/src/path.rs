@@ -12,6 +12,8 @@ use rustix::mount::MountFlags;
 
 /// Where programs see the directory of their slot.
 pub const SLOT: &str = "/zg";
+/// The directories that programs find there. The last three are mount points.
+pub const SLOT_DIRECTORIES: &[&str] = &["work", "out", "tmp", "in", "bin", "prev"];
 
 /// The flags of the file systems that a sandbox mounts.
 pub(crate) const PRIVATE: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);

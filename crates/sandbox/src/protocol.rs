@@ -436,6 +436,7 @@ mod tests {
             cpus_milli: 1500,
             lease_end: Some(1 << 41),
             copy: Some(CopyOrder {
+                relocation: None,
                 renewed: vec![string(b"data/a")],
             }),
             view: Some(string(b"/w/view/0")),
@@ -475,6 +476,7 @@ mod tests {
                 directory: WorkingDirectory::Container(string(b"/srv")),
                 patterns: vec![string(b"*.txt")],
                 has_copies: true,
+                relocation: None,
                 view: None,
                 shared_inputs: Vec::new(),
                 objects: vec![string(b"raw/a.csv")],

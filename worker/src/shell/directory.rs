@@ -31,6 +31,8 @@
 //! trash/<n>                   files to be deleted
 //! ```
 //!
+//! Programs without a sandbox see these paths, so `<n>` gets a random suffix for each of their jobs.
+//!
 //! Only the identity, the cache, the volumes and the outputs of interrupted runs survive a restart.
 //! Everything else is deleted at the next start.
 
@@ -154,16 +156,6 @@ impl Directory {
         self.root.join("jobs").join(job.to_string())
     }
 
-    /// Directory with the job's input files. The worker must not access it, because it may be on
-    /// the worker's own mount.
-    pub(super) fn files(&self, job: JobId) -> PathBuf {
-        let mounted = self
-            .mount
-            .as_ref()
-            .map(|mount| mount.join("job").join(job.to_string()));
-        mounted.unwrap_or_else(|| self.staged_files(job))
-    }
-
     /// Directory that inputs are written to if they are not mounted.
     pub(super) fn staged_files(&self, job: JobId) -> PathBuf {
         self.job(job).join("files")
@@ -199,14 +191,6 @@ impl Directory {
         self.root.join("slot").join(slot.to_string())
     }
 
-    /// The spool file of a slot's current run.
-    pub(super) fn stream(&self, slot: u32, stream: OutputStream) -> PathBuf {
-        self.slot(slot).join("spool").join(match stream {
-            OutputStream::Output => "stdout",
-            OutputStream::Error => "stderr",
-        })
-    }
-
     /// What the outputs that are not confirmed yet take of the disk.
     pub(super) fn held_by_outbox(&self) -> Held {
         held_by_tree(&self.root.join("outbox"), HELD_ENTRIES_MAX)
@@ -225,6 +209,14 @@ impl Directory {
     pub(super) fn trash(&self) -> PathBuf {
         self.root.join("trash")
     }
+}
+
+/// The spool file of the current run of the slot at `slot`.
+pub(super) fn stream_of(slot: &Path, stream: OutputStream) -> PathBuf {
+    slot.join("spool").join(match stream {
+        OutputStream::Output => "stdout",
+        OutputStream::Error => "stderr",
+    })
 }
 
 /// The directory at which the overlay of the slot at `slot` is mounted on the machine. It is not in
@@ -246,7 +238,7 @@ fn remove_views(scratch: &Path) {
     }
 }
 
-/// Returns the path of an input relative to `Directory::files`. Inputs appear in the working
+/// Returns the path of an input relative to `ChunkRun::job_files`. Inputs appear in the working
 /// directory, except for those that the client has put below `.zg`, such as standard input and
 /// software.
 pub(super) fn place_of(path: &[u8]) -> Vec<u8> {
@@ -257,7 +249,7 @@ pub(super) fn place_of(path: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The working directory, relative to `Directory::files`.
+/// The working directory, relative to `ChunkRun::job_files`.
 pub(super) const WORK_PLACE: &[u8] = b"zg/work";
 
 /// Maximum number of directory entries visited to estimate the size of a tree. A tree with more is

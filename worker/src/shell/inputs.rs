@@ -12,6 +12,7 @@ mod layout;
 mod machine;
 mod masters;
 mod mounting;
+mod old_path;
 mod previous;
 mod results;
 mod secrets;

@@ -37,7 +37,7 @@ use crate::mount::Mount;
 use chunk_run::shows_inputs;
 use environment::BaseEnvironment;
 use gpus::Gpus;
-use isolation::{Isolation, WorkLayer};
+use isolation::{Isolation, WorkLayer, environments_in};
 use sessions::Sessions;
 use slots::{SlotNeeds, SlotPool};
 use user::{UnixUser, UserError, UserRules};
@@ -119,10 +119,12 @@ impl RunState {
         };
 
         let has_namespace = level != SandboxLevel::None || has_image && !self.has_engine;
+        // Only copies can be adapted to another path.
+        let moves_software = !has_image && environments_in(&job.spec.project).next().is_some();
         let layer = match (self.has_overlay, has_namespace) {
             _ if !shows_inputs(job) => WorkLayer::Overlay,
             (true, true) => WorkLayer::Overlay,
-            (true, false) if geteuid().is_root() => WorkLayer::View,
+            (true, false) if geteuid().is_root() && !moves_software => WorkLayer::View,
             _ => WorkLayer::Copies,
         };
         Isolation {

@@ -25,6 +25,7 @@ use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, s
 use super::unchanged::unlist_unchanged;
 use super::{PackFiles, PackOrder, PackScope, WorkingDirectory, check_time};
 use crate::path::SLOT;
+use crate::path::SLOT_DIRECTORIES;
 use crate::shared_inputs::SharedInputs;
 use crate::stamp::Stamps;
 
@@ -73,7 +74,8 @@ pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
         let mut work = existing(work, "the working directory", &mut manifest).flatten();
         let inputs = input_area(order, &files)?;
         if let Some((work, stamps)) = work.as_mut().zip(files.stamps.as_ref()) {
-            unlist_unchanged(work, inputs.as_ref(), &Stamps::read(stamps));
+            let relocation = order.relocation.as_ref();
+            unlist_unchanged(work, inputs.as_ref(), &Stamps::read(stamps), relocation);
         }
 
         let (found, shadowed) = find(
@@ -95,6 +97,10 @@ pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
         );
     }
 
+    if !is_live && order.relocation.is_some() {
+        refuse_files_beside(&slot_area(order, &files, "", false)?, &mut manifest)?;
+    }
+
     // A save replaces the one before it, which may hold the file that is missing here.
     if is_live && manifest.is_incomplete {
         return Err(io::Error::other("the save is incomplete"));
@@ -104,6 +110,21 @@ pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
     pack.set_len(writer.length)?;
     pack.seek(SeekFrom::End(0))?;
     manifest.append_to(pack)
+}
+
+/// Fails a run that has written to `..`, which is its slot. A sandbox would have refused the write.
+fn refuse_files_beside(slot: &Area, manifest: &mut PackManifest) -> io::Result<()> {
+    for name in slot.names(b"")? {
+        let name = name?;
+        let mut known = SLOT_DIRECTORIES.iter().chain(&["error"]);
+        if !known.any(|known| known.as_bytes() == name) {
+            manifest.fail(format!(
+                "it has created ../{}, which is outside its folder. Write results below the folder",
+                String::from_utf8_lossy(&name)
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns an area if it could be opened. A program may delete a directory that it has no use for.

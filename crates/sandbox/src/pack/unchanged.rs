@@ -4,15 +4,23 @@
 //! depend on which of the two a worker uses.
 
 use std::collections::BTreeSet;
-use std::io;
+use std::io::{self, Read};
+
+use wire::job::as_path;
 
 use super::area::{Area, joined};
 use super::check_time;
 use super::leftover::is_same_file;
+use crate::relocation::Relocation;
 use crate::stamp::Stamps;
 
 /// `inputs` is `None` if they are gone, after a restart of the worker.
-pub(super) fn unlist_unchanged(work: &mut Area, inputs: Option<&Area>, stamps: &Stamps) {
+pub(super) fn unlist_unchanged(
+    work: &mut Area,
+    inputs: Option<&Area>,
+    stamps: &Stamps,
+    relocation: Option<&Relocation>,
+) {
     // Reading a disposable area would change the modes in it.
     let is_disposable = std::mem::replace(&mut work.is_disposable, false);
 
@@ -20,6 +28,7 @@ pub(super) fn unlist_unchanged(work: &mut Area, inputs: Option<&Area>, stamps: &
         work,
         inputs,
         stamps,
+        relocation,
         unchanged: BTreeSet::new(),
     };
     // A file that cannot be examined stays listed, and its error is reported when it is packed.
@@ -33,6 +42,7 @@ struct Search<'a> {
     work: &'a Area,
     inputs: Option<&'a Area>,
     stamps: &'a Stamps,
+    relocation: Option<&'a Relocation>,
     unchanged: BTreeSet<Vec<u8>>,
 }
 
@@ -59,7 +69,9 @@ impl Search<'_> {
 
         match self.inputs {
             _ if has_stamp && !found.is_dir() => Ok(true),
-            Some(inputs) if found.is_file() => is_same_file(self.work, inputs, path),
+            Some(inputs) if found.is_file() => {
+                Ok(is_same_file(self.work, inputs, path)? || self.is_relocated(inputs, path)?)
+            }
             Some(inputs) if found.is_symlink() => {
                 Ok(self.work.link_target(path)? == inputs.link_target(path)?)
             }
@@ -69,5 +81,29 @@ impl Search<'_> {
             None if found.is_dir() => Ok(self.visit_directory(path)? && has_stamp),
             Some(_) | None => Ok(false),
         }
+    }
+
+    /// True if a file differs from its input only by the path of the folder.
+    fn is_relocated(&self, inputs: &Area, path: &[u8]) -> io::Result<bool> {
+        let length = inputs.metadata(path)?.len();
+        let Some(relocation) = self
+            .relocation
+            .filter(|it| it.covers(as_path(path), length))
+        else {
+            return Ok(false);
+        };
+
+        let mut input = Vec::new();
+        inputs.open_file(path)?.read_to_end(&mut input)?;
+        let expected = relocation.adapt(&input);
+        if expected == input {
+            return Ok(false);
+        }
+
+        let mut found = Vec::new();
+        let file = self.work.open_file(path)?;
+        file.take(expected.len() as u64 + 1)
+            .read_to_end(&mut found)?;
+        Ok(found == expected)
     }
 }

@@ -18,7 +18,7 @@ impl Stager {
         layout: &InputLayout,
         isolation: Isolation,
     ) -> Result<u64, InputError> {
-        let has_reflinks = self.context.has_reflinks && self.context.mount.is_none();
+        let has_reflinks = self.context.has_reflinks && self.mount_for(isolation).is_none();
         if isolation.layer != WorkLayer::Copies || has_reflinks {
             return Ok(0);
         }

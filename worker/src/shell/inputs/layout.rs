@@ -16,7 +16,7 @@ use crate::shell::directory::{WORK_PLACE, place_of};
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::supply::InputError;
 
-/// Inputs with their paths relative to `Directory::files`.
+/// Inputs with their paths relative to `ChunkRun::job_files`.
 pub(super) struct InputLayout {
     pub(super) files: Vec<InputFile>,
     /// Directories that must exist, because something is mounted there or from there.

@@ -17,6 +17,13 @@ pub(crate) enum Unfit {
     )]
     OtherFile(PathBuf),
     #[error(
+        "its file {} names {}, but this worker has no sandbox, so the folder is at another path. \
+         Use paths relative to the folder, or list that file in .zgignore",
+        file.display(),
+        folder.display()
+    )]
+    NamesFolder { file: PathBuf, folder: PathBuf },
+    #[error(
         "its venv needs Python {needed}, but {found}. Use an environment with its own Python, such as conda's"
     )]
     Python { needed: String, found: String },

@@ -14,6 +14,7 @@ use node::channel;
 use node::channel::Outbox;
 use node::disk::free_bytes;
 use node::remove::remove_tree;
+use rustix::process::geteuid;
 use sandbox::SharedInputs;
 use wire::array_results::ArrayResults;
 use wire::job::{CacheMark, as_path};
@@ -89,6 +90,8 @@ pub(crate) enum StagedFiles {
 pub(crate) struct StagedJob {
     /// Bytes that a copy of the inputs in the working directory takes, if its runs have copies.
     pub(crate) copy_size: u64,
+    /// True if its inputs are written to the disk instead of mounted.
+    pub(crate) is_written: bool,
     /// Set if programs could change the inputs that all chunks share.
     pub(crate) shared_inputs: Option<SharedInputs>,
     /// The files of single chunks.
@@ -215,7 +218,7 @@ pub(crate) struct InputFile {
     pub(crate) hash: Option<Hash>,
     /// Length of the whole file, if the job specifies it.
     pub(crate) file_length: Option<u64>,
-    /// Path relative to `Directory::files`.
+    /// Path relative to `ChunkRun::job_files`.
     pub(crate) path: Vec<u8>,
     /// Permission bits of a file.
     pub(crate) mode: u32,
@@ -257,6 +260,15 @@ impl Stager {
             return Ok(StagedJob::unfit(why));
         }
 
+        // With `--no-sandbox`, the user has asked for the paths of the machine.
+        if !isolation.is_confined()
+            && !job.spec.host.no_sandbox
+            && let Some(why) = self.check_old_path(&job.spec.project, &layout)?
+        {
+            return Ok(StagedJob::unfit(why));
+        }
+
+        staged.is_written = self.mount_for(isolation).is_none();
         staged.copy_size = self.copy_size(&layout, isolation)?;
         staged.shared_inputs = self.show(job, layout, &staged, isolation, None)?;
         self.check_room_for_copy(staged.copy_size)?;
@@ -330,6 +342,12 @@ impl Stager {
         Ok(run)
     }
 
+    /// The mount, if such runs can use it. That of a user is in a namespace which only sandboxes enter.
+    pub(super) fn mount_for(&self, isolation: Isolation) -> Option<&Arc<Mount>> {
+        let mount = self.context.mount.as_ref();
+        mount.filter(|_| isolation.is_confined() || geteuid().is_root())
+    }
+
     /// Makes inputs available under the id `self.job`, on top of those of `base`. Returns their
     /// state if programs could change them.
     fn show(
@@ -348,7 +366,7 @@ impl Stager {
             input.modified.get_or_insert(staged.modified);
         }
 
-        if let Some(mount) = &self.context.mount {
+        if let Some(mount) = self.mount_for(isolation) {
             if isolation.layer == WorkLayer::Copies {
                 self.fetch_ahead(layout.in_work().map(|(_, input)| input))?;
             }

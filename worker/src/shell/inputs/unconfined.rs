@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use wire::Hash;
 use wire::job::{Project, ROOT_PATH, as_path};
-use wire::tree::{EntryKind, EntryTime, Tree};
+use wire::tree::{Entry, EntryKind, EntryTime, Tree};
 
 use super::layout::InputLayout;
 use super::machine::Unfit;
@@ -63,9 +63,7 @@ impl Stager {
 }
 
 fn first_difference_of_tree(tree: &Tree<Vec<u8>>, root: &Path) -> Option<PathBuf> {
-    let mut waiting = vec![(0, root.to_owned())];
-    while let Some((at, path)) = waiting.pop() {
-        let entry = &tree.entries()[at];
+    for (entry, path) in entries_of(tree, root) {
         let is_same = match entry.kind() {
             EntryKind::Directory => path.is_dir(),
             // The client may have rewritten the target.
@@ -78,17 +76,26 @@ fn first_difference_of_tree(tree: &Tree<Vec<u8>>, root: &Path) -> Option<PathBuf
         if !is_same {
             return Some(path);
         }
+    }
+    None
+}
 
+/// The entries of a tree at `root` with their paths, parents first. Python's bytecode is left out.
+pub(super) fn entries_of<'a>(tree: &'a Tree<Vec<u8>>, root: &Path) -> Vec<(&'a Entry, PathBuf)> {
+    let mut entries = Vec::new();
+    let mut waiting = vec![(&tree.entries()[0], root.to_owned())];
+    while let Some((entry, path)) = waiting.pop() {
         if entry.kind() == EntryKind::Directory {
-            for child in tree.children(entry) {
-                let name = tree.name(&tree.entries()[child]);
+            for child in &tree.entries()[tree.children(entry)] {
+                let name = tree.name(child);
                 if name != b"__pycache__" {
                     waiting.push((child, path.join(as_path(name))));
                 }
             }
         }
+        entries.push((entry, path));
     }
-    None
+    entries
 }
 
 /// A time of whole seconds proves too little: packages give one such time to all of their files.

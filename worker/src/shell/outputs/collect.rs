@@ -219,7 +219,7 @@ pub(crate) fn scope_of(
         let is_declared = !current.run.job.spec.outputs.patterns.is_empty();
         is_declared || !is_untouched && directories.iter().any(|name| has_something(slot, name))
     };
-    let has_checks = !current.run.shared_inputs.is_empty();
+    let has_checks = !current.run.shared_inputs.is_empty() || current.relocation(slot).is_some();
     let needs_packer = scope != PackScope::ErrorFile && has_files() || has_checks;
     (needs_packer || has_error_file()).then_some(scope)
 }
@@ -251,7 +251,7 @@ pub(crate) fn pack_order(
     let inputs = current
         .run
         .has_inputs()
-        .then(|| directory.files(current.run.inputs));
+        .then(|| current.run.own_files(directory));
     let (stdout, stderr) = stream_lengths(slot);
 
     Ok(PackOrder {
@@ -280,6 +280,7 @@ pub(crate) fn pack_order(
         has_copies: current.isolation.layer == WorkLayer::Copies,
         view: view.as_deref().map(c_path).transpose()?,
         shared_inputs: current.run.shared_inputs.clone(),
+        relocation: current.relocation(slot),
         objects: current
             .run
             .object_paths()

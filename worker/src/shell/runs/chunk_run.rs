@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use content::PathPattern;
+use sandbox::relocation::Relocation;
 use sandbox::{SLOT, SharedInputs, ShownDirectory, c_path, c_string};
 use wire::job::{
     ChunkValues, MountKind, PlaceholderValues, RESERVED_PATH, ROOT_PATH, TableRow, WORK_DIRECTORY,
@@ -16,6 +17,7 @@ use wire::{Hash, JobId};
 
 use super::error::ProgramError;
 use super::images::UnpackedImage;
+use super::isolation::environments_in;
 use super::user::UnixUser;
 use crate::core::{JobDetails, KeyedRun};
 use crate::shell::directory::Directory;
@@ -98,6 +100,37 @@ impl ChunkRun {
         shows_inputs(&self.job)
     }
 
+    /// The directory of the inputs that all chunks share. The worker must not access it, because it
+    /// may be on the worker's own mount.
+    pub(crate) fn job_files(&self, directory: &Directory) -> PathBuf {
+        self.files(self.job.id, directory)
+    }
+
+    /// The same with the inputs that only this chunk has.
+    pub(crate) fn own_files(&self, directory: &Directory) -> PathBuf {
+        self.files(self.inputs, directory)
+    }
+
+    fn files(&self, inputs: JobId, directory: &Directory) -> PathBuf {
+        match &directory.mount {
+            Some(mount) if !self.staged.is_written => mount.join("job").join(inputs.to_string()),
+            Some(_) | None => directory.staged_files(inputs),
+        }
+    }
+
+    /// Set if the folder has moved. `zg` is the slot's directory as the program sees it.
+    pub(crate) fn relocation(&self, zg: &Path) -> Option<Relocation> {
+        let project = &self.job.spec.project;
+        let checked = |path: &Path| c_path(path).expect("the path was checked");
+
+        let has_paths = project.folder.is_some() || environments_in(project).next().is_some();
+        (has_paths && zg != Path::new(SLOT)).then(|| Relocation {
+            from: project.folder_paths().map(checked).collect(),
+            to: checked(&zg.join("work")),
+            environments: environments_in(project).map(checked).collect(),
+        })
+    }
+
     /// See `SlotNeeds::places`.
     pub(crate) fn places(&self) -> Option<Hash> {
         let spec = &self.job.spec;
@@ -152,12 +185,12 @@ impl ChunkRun {
             .iter()
             .filter(|mount| mount.kind != MountKind::Folder)
         {
-            let inputs = if mount.kind == MountKind::ChunkFiles {
-                self.inputs
+            let files = if mount.kind == MountKind::ChunkFiles {
+                self.own_files(directory)
             } else {
-                self.job.id
+                self.job_files(directory)
             };
-            let files = Some(c_path(&directory.files(inputs))?);
+            let files = Some(c_path(&files)?);
             let source = c_string([ROOT_PATH, &mount.path].concat())?;
             match project.inner_path(mount) {
                 Some(within) => {

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use node::disk::free_bytes;
+use sandbox::relocation::Relocation;
 use sandbox::{CopyOrder, c_string};
 use wire::JobId;
 
@@ -42,12 +43,17 @@ impl SlotCopy {
     }
 
     /// The command that turns an earlier copy of the job, if there is one, into this one.
-    pub(super) fn order(&self, earlier: Option<&Self>) -> CopyOrder {
+    pub(super) fn order(
+        &self,
+        earlier: Option<&Self>,
+        relocation: Option<Relocation>,
+    ) -> CopyOrder {
         let of_earlier = earlier.into_iter().flat_map(|copy| &copy.own_paths);
         let paths = self.own_paths.iter().chain(of_earlier);
         let renewed = paths.map(|path| c_string(&**path).expect("the path was checked"));
         CopyOrder {
             renewed: renewed.collect(),
+            relocation,
         }
     }
 }

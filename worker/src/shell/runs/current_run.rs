@@ -1,10 +1,11 @@
 //! The run in a slot, and how far it has got.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use image::Port;
 use sandbox::Credentials;
+use sandbox::relocation::Relocation;
 
 use super::chunk_run::ChunkRun;
 use super::images::UnpackedImage;
@@ -79,5 +80,10 @@ impl CurrentRun {
             saving: None,
             is_recorded: false,
         }
+    }
+
+    /// Set if its folder is at another path, in the slot at `slot`.
+    pub(crate) fn relocation(&self, slot: &Path) -> Option<Relocation> {
+        self.run.relocation(&self.isolation.zg_directory(slot))
     }
 }

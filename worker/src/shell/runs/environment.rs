@@ -187,7 +187,7 @@ impl BaseEnvironment {
         let inputs = if in_sandbox || !run.has_inputs() {
             zg.join("in")
         } else {
-            directory.files(run.inputs).join("zg/work")
+            run.own_files(directory).join("zg/work")
         };
         let previous = if in_sandbox || !run.has_previous {
             zg.join("prev")

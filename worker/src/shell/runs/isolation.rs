@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use sandbox::SLOT;
 use wire::SandboxLevel;
+use wire::job::{MountKind, Project};
 
 /// What gives a run with inputs a working directory of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -57,4 +58,12 @@ impl Isolation {
     pub(crate) fn view(self, slot: &Path) -> Option<PathBuf> {
         (self.layer == WorkLayer::View).then(|| crate::shell::directory::view_of(slot))
     }
+}
+
+/// The software inside a job's folder, by its paths in there.
+pub(crate) fn environments_in(project: &Project) -> impl Iterator<Item = &Path> {
+    let mounts = project.mounts.iter();
+    mounts
+        .filter(|mount| matches!(mount.kind, MountKind::Software | MountKind::Prefix))
+        .filter_map(|mount| project.inner_path(mount))
 }

@@ -161,7 +161,7 @@ impl Shell {
             .inputs
             .mount
             .as_ref()
-            .filter(|_| current.run.job.has_inputs())
+            .filter(|_| current.run.job.has_inputs() && !current.run.staged.is_written)
         {
             current.mount = mount.current();
             if current.mount.is_none() {
@@ -241,7 +241,9 @@ impl Shell {
             isolation: current.isolation,
             changes: slot.changes,
             cpus: &current.cpus,
-            copy: copy.as_ref().map(|copy| copy.order(slot.copy.as_ref())),
+            copy: copy
+                .as_ref()
+                .map(|copy| copy.order(slot.copy.as_ref(), current.relocation(&slot.path))),
             output_size_max: self.outputs.limits.size_max,
         };
         let start = match self.runs.environment.start(
@@ -663,6 +665,7 @@ fn needs_of(current: &CurrentRun) -> SlotNeeds {
         level: isolation.level,
         mount: current.mount,
         places: run.places().filter(|_| isolation.has_sandbox()),
+        exposed_job: (!isolation.is_confined()).then_some(run.job.id),
         account: Some(run.job.user.id()),
         is_shared: run.memory.is_none(),
         is_foreign: run.job.is_foreign,

@@ -5,6 +5,7 @@ use std::ffi::{CStr, CString, OsStr};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use sandbox::relocation::names_path;
 use sandbox::{CopyOrder, SLOT, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_path, c_string};
 use wire::SessionCommand;
 use wire::job::{JobSpec, STDIN_PATH, WORK_DIRECTORY, as_path, object_columns};
@@ -95,7 +96,7 @@ impl BaseEnvironment {
         let stdin = standard_input(run, directory);
         let inputs = run
             .has_inputs()
-            .then(|| directory.files(run.inputs).join("zg"));
+            .then(|| run.own_files(directory).join("zg"));
         let program_directory = has_program_file(job).then(|| directory.program(job.id));
         let previous = run.has_previous.then(|| directory.previous(run.id));
 
@@ -203,11 +204,11 @@ fn standard_input(run: &ChunkRun, directory: &Directory) -> Option<(PathBuf, Vec
         .iter()
         .any(|input| input.to.as_deref() == Some(STDIN_PATH));
     if has_own_stdin {
-        return Some((directory.files(run.inputs), STDIN_PATH.to_vec()));
+        return Some((run.own_files(directory), STDIN_PATH.to_vec()));
     }
 
     let input = spec.inputs.files.get(spec.inputs.stdin? as usize)?;
-    Some((directory.files(run.job.id), place_of(&input.path)))
+    Some((run.job_files(directory), place_of(&input.path)))
 }
 
 fn has_program_file(job: &JobDetails) -> bool {
@@ -270,20 +271,6 @@ fn refuse_paths_upwards(run: &ChunkRun, arguments: &[Vec<u8>]) -> Result<(), Pro
         }
         Some(_) | None => Ok(()),
     }
-}
-
-/// True if a text contains a path, other than as a part of a longer name.
-fn names_path(text: &[u8], path: &[u8]) -> bool {
-    let is_of_name = |byte: &u8| byte.is_ascii_alphanumeric() || b"._-".contains(byte);
-    // As in `-I/home/ann/project`.
-    let is_option = |before: &[u8]| matches!(before, [b'-', _] | [.., b' ', b'-', _]);
-
-    (0..text.len()).any(|start| {
-        let (before, rest) = text.split_at(start);
-        let begins = !before.last().is_some_and(is_of_name) || is_option(before);
-        let after = rest.strip_prefix(path);
-        begins && after.is_some_and(|after| !after.first().is_some_and(is_of_name))
-    })
 }
 
 /// Makes this worker's executable the program of a transfer, or puts it before a program that needs
@@ -447,23 +434,6 @@ mod tests {
         assert_eq!(start.arguments[0].as_c_str(), c"./count");
         job.spec.command.arguments.clear();
         assert_eq!(start_of(job, true).arguments[0].as_c_str(), c"program");
-    }
-
-    #[test]
-    fn a_path_is_found_in_an_argument_unless_it_is_part_of_another() {
-        for text in [
-            "/a/b",
-            "/a/b/c",
-            "--in=/a/b",
-            "cat '/a/b/c'",
-            "-I/a/b",
-            "cc -I/a/b/c",
-        ] {
-            assert!(names_path(text.as_bytes(), b"/a/b"), "{text}");
-        }
-        for text in ["/a/bc", "/a/b.old", "/x/a/b", "./a/b", "a/b", ""] {
-            assert!(!names_path(text.as_bytes(), b"/a/b"), "{text}");
-        }
     }
 
     #[test]

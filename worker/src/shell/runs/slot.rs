@@ -12,23 +12,21 @@ use node::remove::{metadata, remove_tree};
 use rustix::process::geteuid;
 use sandbox::Group;
 use sandbox::directory_state::{Snapshot, is_untouched};
-use sandbox::{STAMPS, SlotLink};
+use sandbox::{SLOT_DIRECTORIES, STAMPS, SlotLink};
 use wire::Instant;
-use wire::{Hash, WallTime};
+use wire::{Hash, JobId, NodeId, WallTime};
 
 use super::container::{self, CONTAINER};
 use super::copies::SlotCopy;
 use super::current_run::CurrentRun;
 use super::images::UnpackedImage;
+use crate::core::SlotIndex;
 use crate::shell::directory::{
     Held, held_by_tree, make_empty, make_empty_now, restore_mode, view_of,
 };
 use crate::shell::outputs::left::RunRecord;
 use crate::shell::outputs::outbox::READ_SIZE_MAX;
 use crate::shell::sweep::Sweeper;
-
-/// The directories that programs find in `/zg`. The last three are mount points.
-const DIRECTORIES: &[&str] = &["work", "out", "tmp", "in", "bin", "prev"];
 
 /// The port of a reserved container cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +42,8 @@ pub(crate) struct Slot {
     /// `None` if its process has been reaped or could not be started yet.
     pub(super) link: Option<SlotLink>,
     pub(crate) path: PathBuf,
+    /// The job for which `path` was chosen. See `rename_for`.
+    pub(super) named_for: Option<JobId>,
     pub(crate) current: Option<CurrentRun>,
     /// True if its directories are ready for the next program.
     pub(crate) is_clean: bool,
@@ -85,6 +85,7 @@ impl Slot {
         Self {
             link: None,
             path,
+            named_for: None,
             current: None,
             is_clean: false,
             clean_state: None,
@@ -107,6 +108,26 @@ impl Slot {
 
     pub(crate) fn has_process(&self) -> bool {
         self.link.is_some()
+    }
+
+    /// Gives the slot, which has no process, a path that none has had before.
+    ///
+    /// Programs without a sandbox see this path. They write it into their results, as CMake does, and
+    /// may outlive a killed worker. Neither may lead into the directory of a later job.
+    pub(super) fn rename_for(&mut self, job: JobId, index: SlotIndex) -> io::Result<()> {
+        let suffix = wire::hex(&NodeId::random().0[..6]);
+        let path = self.path.with_file_name(format!("{index}-{suffix}"));
+
+        if metadata(&self.path)?.is_some() {
+            fs::rename(&self.path, &path)?;
+        }
+        let _ = fs::remove_dir(view_of(&self.path));
+        self.path = path;
+        self.forget_copy();
+
+        fs::create_dir(view_of(&self.path))?;
+        self.named_for = Some(job);
+        Ok(())
     }
 
     /// Records the slot's run on disk, in case the worker is killed.
@@ -330,7 +351,7 @@ impl Slot {
             Ok(entries) => {
                 for entry in entries {
                     let name = entry?.file_name();
-                    if !DIRECTORIES.iter().any(|known| name == *known) {
+                    if !SLOT_DIRECTORIES.iter().any(|known| name == *known) {
                         sweeper.discard(&zg.join(name))?;
                         is_changed = true;
                     }
@@ -343,7 +364,7 @@ impl Slot {
             }
         }
 
-        for name in DIRECTORIES {
+        for name in SLOT_DIRECTORIES {
             let path = zg.join(name);
             let mode = if *name == "tmp" { 0o1777 } else { 0o755 };
             let has_copy = *name == "work" && self.copy.is_some();
@@ -359,7 +380,7 @@ impl Slot {
 
         self.changes += u64::from(is_changed);
         self.clean_state = Snapshot::take(
-            DIRECTORIES
+            SLOT_DIRECTORIES
                 .iter()
                 .map(|name| zg.join(name))
                 .chain([zg.clone()]),

@@ -52,6 +52,8 @@ pub(crate) struct SlotNeeds {
     /// Identifies the absolute paths at which it mounts directories, if there are any. The sandbox
     /// makes room for them and never undoes that, so a run with other paths gets a new process.
     pub(crate) places: Option<Hash>,
+    /// Its job, if it has no sandbox. See `Slot::rename_for`.
+    pub(crate) exposed_job: Option<JobId>,
     /// True if it has no memory limit, so that its slot must be in the shared control group.
     pub(crate) is_shared: bool,
     /// See `SlotSettings::is_foreign`.
@@ -66,6 +68,7 @@ impl SlotNeeds {
             mount,
             account: None,
             places: None,
+            exposed_job: None,
             is_shared: true,
             is_foreign: false,
         }
@@ -384,8 +387,10 @@ impl SlotPool {
             .zip(slot.account)
             .is_some_and(|(next, last)| next != last || needs.is_foreign != slot.is_foreign);
         let has_other_places = slot.places.is_some() && slot.places != needs.places;
+        let renamed_for = needs.exposed_job.filter(|job| slot.named_for != Some(*job));
         let is_outdated = needs.mount.is_some() && slot.mount != needs.mount
             || has_other_places
+            || renamed_for.is_some()
             || is_in_other_group;
         if let Some(link) = &slot.link
             && (is_of_other
@@ -401,6 +406,9 @@ impl SlotPool {
         }
 
         slot.remove_leftover_container()?;
+        if let Some(job) = renamed_for {
+            slot.rename_for(job, index)?;
+        }
         if is_of_other {
             for name in ["zg", "overlay", CONTAINER] {
                 sweeper.discard(&slot.path.join(name))?;
