@@ -137,7 +137,7 @@ fn a_worker_names_an_address_that_it_cannot_reach() {
 #[test]
 fn a_job_that_ran_without_a_sandbox_names_its_worker_once() {
     let dev = Dev::start(1);
-    let words = "worker worker1 ran this job without a sandbox";
+    let words = "worker worker1 had no sandbox for this job";
     dev.configure(&["worker1"], |settings| {
         format!("sandbox = false\n{settings}")
     });

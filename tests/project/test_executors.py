@@ -258,3 +258,14 @@ def test_snakemake_takes_the_project_along(ann):
         }
     )
     ann.ok("python -m snakemake --executor ziggurat --jobs 1 && cat out/n", "aa")
+
+
+def test_calls_run_without_a_sandbox_after_a_warning(programs):
+    with Machine("bare", programs) as machine:
+        dev = DevCluster(machine, "--workers 1")
+        dev.configure("worker1", "sandbox = false")
+        person = dev.operator
+        person.activate(make_venv(machine.folder / "venv"))
+        person.write(READER)
+
+        assert person.notes("python a.py", "without a sandbox", "zg explain") == "x\n"

@@ -304,6 +304,13 @@ class Dispatcher:
             self._persist(lambda: trust.check_worker(running.job, row["node"]))
             running.trusted.add(row["node"])
 
+        if row["sandbox"] == "none":
+            self._warn(
+                "calls run on a worker without a sandbox, where absolute paths do not lead to the "
+                f"copy of your folder. See: zg explain {running.job.number}",
+                once="sandbox",
+            )
+
         outcome = self._read(outputs.pop(RESULTS, None))
         if (
             row["cause"] in ("policy", "input_missing")

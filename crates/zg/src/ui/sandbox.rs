@@ -11,18 +11,21 @@ use wire::{Executor, NodeId, SandboxLevel};
 
 /// Larger jobs are not searched.
 const CHUNKS_MAX: u64 = 2_000_000;
+/// The exit code of a chunk that its worker has refused.
+const EXIT_CODE_NOT_STARTABLE: u8 = 126;
 
 /// True if the programs of the job should run in a sandbox.
 pub fn is_promised(spec: &JobSpec) -> bool {
     !spec.host.no_sandbox && spec.inputs.image.is_none() && !spec.command.is_noop
 }
 
-/// The worker of a chunk whose program ran without a sandbox or a container.
+/// The worker of a chunk whose program ran, or was refused, without a sandbox or a container.
 pub fn worker_without(chunk: &ChunkRecord) -> Option<NodeId> {
     let result = chunk.result?;
-    let has_run = result.duration_us > 0 && !result.is_reused();
+    let was_refused = result.exit_code == Some(EXIT_CODE_NOT_STARTABLE);
+    let was_tried = (result.duration_us > 0 || was_refused) && !result.is_reused();
     let is_bare = result.sandbox == SandboxLevel::None && result.executor == Executor::Process;
-    chunk.node.filter(|_| has_run && is_bare)
+    chunk.node.filter(|_| was_tried && is_bare)
 }
 
 /// One line for each worker that ran chunks of the job without the sandbox that it should have had.
@@ -69,7 +72,7 @@ pub fn line(connection: &mut Connection, worker: NodeId) -> String {
         (Some(_), None) => format!("See: zg node info {name}"),
     };
     format!(
-        "worker {name} ran this job without a sandbox, so {}. {next}",
+        "worker {name} had no sandbox for this job, so {}. {next}",
         Ability::Sandbox.consequence()
     )
 }
