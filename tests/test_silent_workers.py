@@ -45,6 +45,10 @@ def start(cluster, ann):
     job = ann.ok("zg slurm bin > /dev/null; bin/sbatch --parsable job.sh").strip()
 
     until("it writes", (ann.folder / "lines").exists)
+    # The masters learn of a start with the worker's next heartbeat.
+    state = f"bin/squeue --noheader --jobs {job} --format %t"
+    until("it is known to run", lambda: ann.ok(state) == "R\n")
+
     host = (ann.folder / "host").read_text().strip()
     return job, next(machine for machine in cluster.workers if machine.name == host)
 
