@@ -25,6 +25,7 @@ use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
 use wire::NodeId;
 
 use crate::clock::now;
+use crate::process_tree::is_ending;
 pub use hierarchy::own_memory_limit;
 use hierarchy::{MEMORY, own_group};
 pub(crate) use limit::{CpuTime, Memory, OomScore};
@@ -320,7 +321,9 @@ impl Group {
             if groups_outside(parent).any(|outside| enter(&outside).is_ok()) {
                 kill_and_remove(directory);
                 // A worker that was killed leaves its groups behind, so the last slot removes them.
-                if getppid().is_none_or(|parent| parent != worker) {
+                // It closes its links before its children get another parent.
+                let is_killed = is_ending(worker.as_raw_pid().unsigned_abs());
+                if is_killed || getppid().is_none_or(|parent| parent != worker) {
                     let _ = fs::remove_dir(parent.join(SHARED_GROUP));
                     let _ = fs::remove_dir(parent);
                 }

@@ -24,8 +24,7 @@ use super::leftover::{Leftovers, PYTHON_CACHE};
 use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, shown};
 use super::unchanged::unlist_unchanged;
 use super::{PackFiles, PackOrder, PackScope, WorkingDirectory, check_time};
-use crate::path::SLOT;
-use crate::path::SLOT_DIRECTORIES;
+use crate::path::{SLOT, SLOT_DIRECTORIES};
 use crate::shared_inputs::SharedInputs;
 use crate::stamp::Stamps;
 
