@@ -180,6 +180,50 @@ def test_a_file_beside_the_folder_is_not_lost_in_the_slot(start_cluster):
     ann.fails("zg run -- sh save.sh", "../result")
 
 
+def test_standard_input_with_the_path_of_the_folder_is_refused(start_cluster):
+    ann = start_cluster(workers=1, **KINDS["no_namespaces"]).login("ann")
+    ann.write({"data": "", "../list": f"{ann.folder}/data\n"})
+
+    ann.fails("zg run --input . --stdin ../list -- cat", "standard input", "sandbox")
+
+
+def test_an_adapted_venv_is_no_result_where_stamps_prove_nothing(start_cluster):
+    cluster = start_cluster(workers=0, **KINDS["no_namespaces"])
+    machine = cluster.add_machine("worker1")
+    machine.root.ok("for dir in /var/tmp /tmp /var/lib; do mount -t tmpfs none $dir; done")
+    cluster.join(machine, "--dir /var/lib/worker")
+    assert "local_disk" in {lack["ability"] for lack in worker_info(cluster)["lacks"]}
+
+    ann = cluster.login("ann")
+    ann.write({"job.py": "print(1)\n"})
+    ann.ok("python3 -m venv --without-pip .venv")
+
+    assert ann.compare(".venv/bin/python job.py") == "1\n"
+
+
+def test_a_program_that_outlives_its_worker_cannot_reach_a_later_job(start_cluster):
+    cluster = start_cluster(workers=0, **KINDS["no_namespaces"])
+    machine = cluster.add_machine("worker1")
+    process = cluster.join(machine, "--cpus 1")
+    ann = cluster.login("ann")
+    haunt = "[ $ZG_ATTEMPT = 1 ] || exit 0\nwhile :; do echo ghost >> $PWD/data; sleep 0.1; done\n"
+    ann.write({"data": "pristine\n", "haunt.sh": f"exec > /dev/null 2>&1\n{haunt}"})
+
+    ann.ok("zg submit -- sh haunt.sh")
+    orphan = until("it runs", lambda: machine.root.run("pgrep -of '^sh haunt.sh'").output.strip())
+
+    # A stopped slot process cannot end its program when the worker dies.
+    slot = machine.root.ok(f"ps -o ppid= {orphan}").strip()
+    machine.root.ok(f"kill -STOP {slot}")
+    process.kill()
+    process.wait()
+    machine.root.ok(f"kill -KILL {slot}")
+    cluster.start_worker(machine, "--cpus 1")
+
+    ann.ok("zg run --shell 'sleep 1; cat data'", "pristine\n")
+    machine.root.ok(f"kill {orphan}")
+
+
 def test_an_output_pattern_does_not_match_unchanged_inputs(ann):
     ann.write({"read.txt": "1\n", "changed.txt": "2\n"})
 
