@@ -40,7 +40,7 @@ pub(super) struct WorkerJob {
     pub(super) grace: Duration,
     pub(super) chunk_count: u32,
     pub(super) staging: StagingState,
-    /// Bytes of the copy of its inputs that each run needs; 0 = none.
+    /// Bytes that each run needs for a copy of its inputs.
     pub(super) copy_size: u64,
     /// Bytes that the disk had for all copies when it was staged.
     pub(super) copy_room: u64,
