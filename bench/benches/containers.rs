@@ -59,6 +59,7 @@ fn run(cluster: &BenchCluster, image: &Path, chunks: usize) {
         "--array",
         &format!("1-{chunks}"),
         "--wait",
+        "--no-input",
         "--image",
     ])
     .arg(image)
@@ -71,7 +72,7 @@ fn run(cluster: &BenchCluster, image: &Path, chunks: usize) {
 fn copy_bundle(cluster: &BenchCluster, image: &Path, to: &Path) {
     let mut zg = cluster.zg();
     let status = zg
-        .arg("submit")
+        .args(["submit", "--no-input"])
         .arg("--image")
         .arg(image)
         .args(["--", "/bin/sleep", "2"])

@@ -78,7 +78,7 @@ fn main() {
     let cluster = BenchCluster::start(&["--masters", "3", "--workers", "1"]);
     let sides: [(&dyn Fn() -> Command, &[&str]); 2] = [
         (&|| hq.command(), &["--stdout", "none", "--stderr", "none"]),
-        (&|| cluster.zg(), &[]),
+        (&|| cluster.zg(), &["--no-input"]),
     ];
     let many = format!("1-{PROGRAMS}");
 

@@ -356,7 +356,15 @@ fn masters() {
     for turn in 0..=TURNS {
         for (cluster, rounds) in clusters.iter().zip(&mut rounds) {
             let mut zg = cluster.zg();
-            zg.args(["submit", "--array", &array, "--wait", "--", "/bin/true"]);
+            zg.args([
+                "submit",
+                "--array",
+                &array,
+                "--wait",
+                "--no-input",
+                "--",
+                "/bin/true",
+            ]);
             let spent = bench::time(|| {
                 assert!(
                     zg.status().expect("zg submit starts").success(),

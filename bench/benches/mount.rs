@@ -246,7 +246,7 @@ impl Holding {
         fs::write(talk.path().join("held"), "").expect("written");
         let mut zg = cluster.zg();
         // The benchmark itself reads the inputs where the program finds them.
-        zg.args(["submit", "--wait", "--no-sandbox"]);
+        zg.args(["submit", "--wait", "--no-sandbox", "--no-input"]);
         for input in inputs {
             zg.args(["--input", input]);
         }

@@ -16,7 +16,15 @@ const CHUNKS: usize = 4_000;
 fn run(cluster: &BenchCluster, chunks: usize) {
     let array = format!("1-{chunks}");
     let mut zg = cluster.zg();
-    zg.args(["submit", "--array", &array, "--wait", "--", "/bin/true"]);
+    zg.args([
+        "submit",
+        "--array",
+        &array,
+        "--wait",
+        "--no-input",
+        "--",
+        "/bin/true",
+    ]);
     let status = zg.status().expect("zg submit starts");
     assert!(status.success(), "the job failed: {status}");
 }

@@ -124,6 +124,7 @@ fn word(event: &LogEvent<'_>) -> String {
                 nodes.join(",")
             )
         }
+        LogEvent::ChunksBlocked { ranges, .. } => format!("blocked {}", list(ranges)),
         LogEvent::ChunksReleased { ranges, .. } => format!("released {}", list(ranges)),
         LogEvent::JobChanged { control, .. } => {
             let held = if control.is_held { "held, " } else { "" };

@@ -44,8 +44,8 @@ fn a_placeholder_in_the_arguments_is_replaced_on_request() {
         sorted("cd fa && ls *.fa | zg run --each-line /dev/stdin -I {} --input {} -- wc -l {}"),
         expected
     );
-    // An input keeps its directory prefix, but the other files of that directory are not sent.
-    let line = "find . -name '[ab].fa' | zg run --each-line - -I {} --input {} -- sh -c 'wc -l {}; ls fa | wc -l'";
+    // An input keeps its directory prefix, and without a view it is alone there.
+    let line = "find . -name '[ab].fa' | zg run --no-input --each-line - -I {} --input {} -- sh -c 'wc -l {}; ls fa | wc -l'";
     assert_eq!(sorted(line), "1\n1\n1 ./fa/a.fa\n2 ./fa/b.fa\n");
     assert_eq!(
         sorted("zg run --array 5-6 -I @ -- echo @ {} x@@"),
@@ -117,27 +117,19 @@ fn a_pattern_is_expanded_if_quoted_and_explained_if_not() {
         .expect_error(2, &["to 3 files", "--input 'fa/*.fa' -- wc -l"]);
     typed(&dev, "cd fa && zg run --input *.fa wc -l").expect_error(2, &["--input '*.fa' -- wc -l"]);
     assert_eq!(
-        typed(&dev, "zg run --input 'fa/*.fa' -- sh -c 'cat *.fa'")
+        typed(&dev, "zg run --input 'fa/*.fa:.' -- sh -c 'cat *.fa'")
             .expect_success()
             .text(),
         "1\n1\n2\n1\n2\n3\n"
     );
     typed(&dev, "zg run --input '*.bam' -- true").expect_error(3, &["no file matches '*.bam'"]);
 
-    let unsent = typed(&dev, "zg run --no-input -- cat fa/a.fa");
-    unsent.expect_error(
-        1,
-        &[
-            "fa/a.fa may be missing on the workers",
-            "add --input fa/a.fa:fa/a.fa\n",
-        ],
+    typed(&dev, "zg run --no-input -- cat fa/a.fa").expect_error(1, &["No such file"]);
+    let sent = typed(
+        &dev,
+        "zg run --no-input --input fa/a.fa:fa/a.fa -- cat fa/a.fa",
     );
-    let sent = typed(&dev, "zg run --input fa/a.fa:fa/a.fa -- cat fa/a.fa").expect_success();
-    assert_eq!(
-        (sent.text().as_str(), sent.stderr.contains("may be missing")),
-        ("1\n", false),
-        "{sent:?}"
-    );
+    assert_eq!(sent.expect_success().text(), "1\n");
 }
 
 #[test]

@@ -23,7 +23,7 @@ fn a_job_starts_when_its_dependencies_have_ended() {
     let wait = until_there_is(&dev, "go");
     // Chunk 1 ends at once, chunk 2 when the file exists.
     let script = format!("[ $ZG_CHUNK = 1 ] || {{ {wait}; }}");
-    let first = dev.submit(&["--array", "1-2", "--no-sandbox", "--", "sh", "-c", &script]);
+    let first = dev.submit(&["--array", "1-2", "--host-tmp", "--", "sh", "-c", &script]);
     let each = dev.submit(&[
         "--array",
         "1-2",
@@ -147,13 +147,7 @@ fn failed_chunks_run_again_with_their_numbers_and_lines() {
         "echo $ZG_CHUNK $ZG_ENTRY $GREETING; [ $ZG_ENTRY = ann ] || [ -e '{}' ]",
         marker.display()
     );
-    let each = [
-        "--each-line",
-        "names",
-        "--env",
-        "GREETING=hi",
-        "--no-sandbox",
-    ];
+    let each = ["--each-line", "names", "--env", "GREETING=hi", "--host-tmp"];
     let job = dev.submit(&[&each[..], &["--", "sh", "-c", &script]].concat());
     assert_eq!(dev.wait(&job)["chunks"]["failed"], 2);
 

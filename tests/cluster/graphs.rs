@@ -223,6 +223,7 @@ fn a_resubmitted_job_reruns_its_aborted_dependents() {
         "--array",
         "1-3",
         "--no-sandbox",
+        "--no-input",
         "--",
         "sh",
         "-c",

@@ -69,6 +69,7 @@ fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once() {
     );
     let first = dev.submit(&[
         "--host-tmp",
+        "--no-input",
         "--input",
         "shared:one",
         "--",
@@ -86,6 +87,7 @@ fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once() {
         .zg(&[
             "run",
             "--host-tmp",
+            "--no-input",
             "--input",
             "shared:another",
             "--",
@@ -129,6 +131,7 @@ fn a_large_input_is_read_from_the_storage_node_of_this_machine() {
     let hash = || {
         dev.zg(&[
             "run",
+            "--no-input",
             "--input",
             &input,
             "--",

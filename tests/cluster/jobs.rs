@@ -188,11 +188,7 @@ fn names_with_spaces_newlines_and_umlauts_reach_the_program_unchanged() {
         outcome.text(),
         format!("content\ncontent\n{name}|a  b||v w\nü|")
     );
-    assert_eq!(
-        outcome.stderr,
-        "zg: sent the inputs (2 files, 16 B)
-"
-    );
+    assert_eq!(outcome.stderr, "");
     dev.zg(&["submit", "--input", "no\n\x1b(2J", "--", "true"])
         .expect_error(3, &["no file no\u{fffd}\u{fffd}(2J. See"]);
 

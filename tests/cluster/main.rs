@@ -53,3 +53,4 @@ mod usage;
 mod users;
 mod verbs;
 mod verdicts;
+mod views;

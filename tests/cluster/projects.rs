@@ -59,7 +59,7 @@ fn a_million_rows_add_a_constant_number_of_bytes_to_the_log() {
     let dev = Dev::start_with(1, &["--no-borrow", "--metrics", "--no-gateway"]);
     let logged = |table: &str| {
         let script = format!(
-            "seq 1000000 | zg submit --hold {table} -- echo {{line}}; zg job cancel last.[1-999998]"
+            "seq 1000000 | zg submit --hold --no-input {table} -- echo {{line}}; zg job cancel last.[1-999998]"
         );
         let received = "ziggurat_received_bytes_total{kind=\"submit_job\"}";
         let bytes = growth(&dev, "master1", received, 1.0, || {
@@ -93,19 +93,19 @@ fn a_folder_is_read_and_stored_only_where_it_has_changed() {
         .expect("written");
     }
 
-    let submit = "XDG_CACHE_HOME=$PWD/../cache strace -f -e trace=open,openat -o ../opened zg -q submit --input . --noop";
+    let submit = "XDG_CACHE_HOME=$PWD/../cache/c strace -e trace=open,openat -o ../cache/opened zg -q submit --hold -- true";
     let stored = || dev.list(&["file", "list", "--all"], "files").len();
     in_folder(
         &dev,
         "many",
-        &format!("echo '*.o' > .gitignore; sleep 0.1; {submit}"),
+        &format!("mkdir ../cache; echo '*.o' > .gitignore; sleep 0.1; {submit}"),
     );
 
     let before = stored();
     let opened = in_folder(
         &dev,
         "many",
-        &format!("{submit} >&2; grep -o -e /file- -e '/many/.gitignore\"' ../opened"),
+        &format!("{submit} >&2; grep -o -e /file- -e '/many/.gitignore\"' ../cache/opened"),
     );
     assert_eq!(
         (opened.as_str(), stored()),
@@ -114,8 +114,8 @@ fn a_folder_is_read_and_stored_only_where_it_has_changed() {
 
     in_folder(&dev, "many", &format!("echo new > d7/file-new; {submit}"));
     assert!(
-        (2..=3).contains(&(stored() - before)),
-        "the tree and at most two packs"
+        (3..=4).contains(&(stored() - before)),
+        "two layers and at most two packs"
     );
 }
 
@@ -196,15 +196,13 @@ fn the_output_of_python_is_not_held_back() {
 #[test]
 fn without_a_sandbox_the_worker_needs_the_same_software() {
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
-    let tool = "chmod 755 ..; mkdir -p tool/bin; printf '#!/bin/sh\\necho hi\\n' > tool/bin/say; chmod +x tool/bin/say";
-    let said = in_folder(
-        &dev,
-        "bare",
-        &format!("{tool}; zg run --no-sandbox --software tool -- say 2>&1"),
-    );
-    assert!(said.ends_with("hi\n"), "{said}");
+    let tool = "chmod 755 ..; mkdir -p tool/bin tool/conda-meta; printf '#!/bin/sh\\necho hi\\n' > tool/bin/say; chmod +x tool/bin/say";
+    in_folder(&dev, "bare", tool);
+    let path = "PATH=$PWD/../bare/tool/bin:$PATH";
+    let said = in_folder(&dev, "other", &format!("{path} zg run --no-sandbox -- say"));
+    assert_eq!(said, "hi\n");
 
-    let submit = "zg -q submit --hold --no-sandbox --software ../bare/tool -- say";
+    let submit = format!("{path} zg -q submit --hold --no-sandbox -- say");
     in_folder(
         &dev,
         "other",
@@ -221,10 +219,10 @@ fn without_fuse_software_is_written_once_for_all_jobs() {
         in_folder(
             &dev,
             "p",
-            &format!("{script}; zg run --software tool -- stat -c %i tool/bin/a"),
+            &format!("{script}; zg run -- stat -c %i tool/bin/a"),
         )
     };
-    let first = inode("mkdir -p tool/bin; echo 1 > tool/bin/a");
+    let first = inode("mkdir -p tool/bin tool/conda-meta; echo 1 > tool/bin/a");
     assert_eq!(inode("echo other > file"), first);
     assert_ne!(inode("echo 2 > tool/bin/a"), first);
 }

@@ -22,8 +22,8 @@ fn a_printed_request_gives_the_same_job_by_zg_and_by_rest() {
     let printed = dev.job(&first)["spec"].clone();
     assert_eq!(
         printed["input"].as_array().map(Vec::len),
-        Some(2),
-        "{printed}"
+        Some(5),
+        "the results, and the layers of the view: {printed}"
     );
 
     // The meaning of a printed request does not change when the jobs that it names end.
@@ -240,7 +240,7 @@ fn braces_mean_the_same_in_inputs_outputs_and_results() {
         dev.write(name, name);
     }
     let listed = |input: &str| {
-        dev.zg(&["run", "--input", input, "--", "ls", "-A"])
+        dev.zg(&["run", "--no-input", "--input", input, "--", "ls", "-A"])
             .expect_success()
             .text()
     };

@@ -681,7 +681,7 @@ fn results_of_a_large_array_are_listed_on_first_access() {
 fn a_shell_sees_the_files_of_a_chunk() {
     let dev = Dev::start(1);
     let script = "echo data > state; export X=1; test $ZG_CHUNK = 1 && exit 3; sleep 1000";
-    let job = dev.submit(&["--array", "1-2", "--", "sh", "-c", script]);
+    let job = dev.submit(&["--no-input", "--array", "1-2", "--shell", script]);
     let shell = |chunk: u32, command: &str| {
         dev.zg(&[
             "job",

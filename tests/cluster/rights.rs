@@ -150,9 +150,15 @@ fn go_through(dev: &Dev, door: Door, caller: Person, owner: Person, job: &str) -
 fn check_door(door: Door) {
     let dev = with_people();
     let mut reruns_of_others = Vec::new();
+    // Sharing a job does not give its view.
+    let files = if door == Door::JobFile {
+        "--no-input"
+    } else {
+        ""
+    };
 
     for owner in PEOPLE {
-        let job = word(owner.types(&dev, &format!("zg --quiet submit {PROBE}")));
+        let job = word(owner.types(&dev, &format!("zg --quiet submit {files} {PROBE}")));
         let line = format!("zg job share {job} all; zg --quiet submit --after ok:{job} -- true");
         owner.types(&dev, &line).expect_success();
         assert_eq!(identity_of(&dev, &job), owner.identity());

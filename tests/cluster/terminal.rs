@@ -3,12 +3,14 @@
 use std::io::Write;
 use std::process::{Child, Stdio};
 
-use crate::support::{Dev, PATH, ZG, isolate_network, run, short_folder, until, wait_for, zg};
+use crate::support::{
+    Dev, Folder, PATH, ZG, isolate_network, run, short_folder, until, wait_for, zg,
+};
 
 /// A command in a terminal of its own, which `script` provides.
 struct Terminal {
     child: Child,
-    folder: tempfile::TempDir,
+    folder: Folder,
 }
 
 impl Terminal {

@@ -122,6 +122,7 @@ fn a_stored_directory_is_restored_unchanged_and_jobs_read_it() {
     let default = dev
         .zg(&[
             "run",
+            "--no-input",
             "--input",
             "data set",
             "--",

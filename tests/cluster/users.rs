@@ -146,7 +146,7 @@ fn a_token_has_the_rights_of_its_account() {
             .starts_with("ann\n")
     );
     for arguments in [
-        &["submit", "--", "true"][..],
+        &["submit", "--no-input", "--", "true"][..],
         &["token", "new"],
         &["job", "cancel", &job],
     ] {

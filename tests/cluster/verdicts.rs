@@ -419,6 +419,7 @@ fn no_run_pays_for_outputs_that_wait_for_storage() {
 
     dev.signal("storage1", libc::SIGSTOP);
     let job = dev.submit(&[
+        "--no-input",
         "--array",
         "1-12",
         "--",

@@ -10,7 +10,7 @@ ON_ALL_KINDS = ["test_projects.py", "test_workers.py"]
 USUAL_KINDS = ["root", "rootless"]
 # These tests also run on `COPYING_KINDS`, because their chunks have files of their own.
 ON_COPYING_KINDS = [
-    "test_each_chunk_gets_only_its_own_files",
+    "test_each_chunk_gets_the_files_of_its_row",
     "test_one_changed_sample_runs_one_chunk_of_each_stage",
 ]
 COPYING_KINDS = ["no_overlay", "no_namespaces"]

@@ -15,7 +15,7 @@ WORKERS_PATH = re.compile(r"/\S+/slot/\d+-\w+/zg/work")
 PRINT_THEIR_PATH = {
     "test_an_r_script_with_a_library_of_functions": ["Rscript analyse.R"],
     "test_a_wrapper_script_finds_its_neighbours": ["bin/count.sh"],
-    "test_surprises_are_named": ["./w.sh"],
+    "test_no_command_has_to_name_its_files": ["./w.sh"],
 }
 
 # For each test, the commands that need a path which the worker lacks. They must fail, and say why.
@@ -26,12 +26,16 @@ MUST_FAIL = {
         "f2py",
         "pip list",
         "zg job ls last",
-        "touch .venv/x",
         "python -c",
     ],
     "test_an_environment_that_a_job_has_built": ["--no-input -- say"],
-    "test_each_chunk_gets_only_its_own_files": ["*/*.txt | zg", '"$PWD"/clips/1?.avi | zg'],
-    "test_a_wrapper_script_finds_its_neighbours": ["../tools/run.sh", 'cat "$PWD/bin/lib.sh"'],
+    "test_each_chunk_gets_the_files_of_its_row": ["*/*.txt | zg", '"$PWD"/clips/1?.avi | zg'],
+    "test_a_wrapper_script_finds_its_neighbours": [
+        "../tools/run.sh",
+        "cat data/x",
+        'cat "$PWD/bin/lib.sh"',
+        "zg run -- sort",
+    ],
 }
 
 

@@ -1,4 +1,7 @@
-"""`--cache`. Programs print a random word, so the output itself shows which chunks have run."""
+"""`--cache`. Programs print a random word, so the output itself shows which chunks have run.
+
+All of a view is in every key, so the tests of single rows use `--no-input`.
+"""
 
 RANDOM = "cat /proc/sys/kernel/random/uuid"
 
@@ -29,7 +32,8 @@ def test_a_thousand_files_and_one_more_run_one_chunk(ann):
     ann.write({"double.sh": f'#!/bin/sh\nmkdir -p out; cat "$1" "$1" > "out/$2.txt"; {RANDOM}\n'})
     runs = Runs(ann)
     line = (
-        "zg run --cache --each-file 'data/*.csv' --get . --merge -- ./double.sh {file} {file.stem}"
+        "zg run --cache --no-input --each-file 'data/*.csv' --get . --merge "
+        "-- ./double.sh {file} {file.stem}"
     )
     runs.expect(1000, line)
 
@@ -68,9 +72,7 @@ def test_each_part_of_a_key_runs_the_chunks_that_have_it(ann):
             "text": "1",
         }
     )
-    ann.write(
-        {"work.sh": f"#!/bin/sh\ntouch x.a x.b; {RANDOM}\n", "../tools/bin/tool": "#!/bin/sh\n"}
-    )
+    ann.write({"work.sh": f"#!/bin/sh\ntouch x.a x.b; {RANDOM}\n"})
     ann.ok("echo 1 | zg secret set ONE; echo 2 | zg secret set TWO")
     ann.variables["ZG_CLUSTER"] = f"{ann.home}/.config/ziggurat/current"
     runs = Runs(ann)
@@ -79,7 +81,7 @@ def test_each_part_of_a_key_runs_the_chunks_that_have_it(ann):
         runs.expect(
             count,
             f"zg run --cache --name parts --each-row rows.csv --input 'in/{{name}}' --get got "
-            f"--force {options} -- ./work.sh {arguments}",
+            f"--force --no-input --input lib {options} -- ./work.sh {arguments}",
         )
 
     def change(count, command, reason=None, options=""):
@@ -111,7 +113,7 @@ def test_each_part_of_a_key_runs_the_chunks_that_have_it(ann):
     change(4, "chmod +x lib/renamed")
     change(4, "ln -s renamed lib/link")
     change(4, "ln -sf other lib/link")
-    change(4, "mkdir empty")
+    change(4, "mkdir lib/empty")
     change(4, "echo '#' >> work.sh", "work.sh changed")
 
     run(4, arguments="{name} more")
@@ -128,23 +130,36 @@ def test_each_part_of_a_key_runs_the_chunks_that_have_it(ann):
 
     change(4, "echo 1 > ../stdin", options="--stdin ../stdin")
     change(4, "echo 2 > ../stdin", "standard input changed", "--stdin ../stdin")
-    change(4, "true", options="--software ../tools")
-    change(4, "echo '#' >> ../tools/bin/tool", options="--software ../tools")
     change(4, "true", options="--secret ONE")
     change(0, "echo other | zg secret set ONE", options="--secret ONE")
 
-    ann.ok("cp -a . ../copy; rm -r ../copy/got")
-    ann.profile = "cd ../copy; "
-    run(4, "--secret ONE")
+
+def test_any_change_in_a_view_is_named(ann):
+    ann.write({"notes": "1", "../tools/bin/tool": f"#!/bin/sh\n{RANDOM}\n"})
+    ann.profile = "PATH=~/tools/bin:$PATH; "
+    runs = Runs(ann)
+    line = "zg run --cache --name view -- tool"
+    runs.expect(1, line)
+
+    for change, reason in [
+        ("echo 2 > notes", "notes changed"),
+        ("touch notes", "notes changed"),
+        ("echo '#' >> ../tools/bin/tool", "tools/bin/tool changed"),
+    ]:
+        runs.expect(0, line)
+        runs.expect(1, f"{change}; {line}")
+        runs.explains(reason)
+
+    runs.expect(1, f"cp -a . ../copy; cd ../copy; {line}")
     runs.explains("the path of the folder changed")
 
 
-def test_numbers_are_in_the_key_only_without_a_table(ann):
+def test_numbers_are_in_the_key_of_a_row_only_if_they_are_used(ann):
     runs = Runs(ann)
     for count, array in [(3, "1-3"), (0, "1-3"), (4, "1-4"), (1, "2-5")]:
         runs.expect(count, f"zg run --cache --array {array} --shell ': numbers; {RANDOM}'")
-    ann.ok("zg run --cache --param x=a --shell 'echo {x}; env | grep ^ZG_CHUNK || true'", "a\n")
-    ann.fails("zg run --cache --param x=a --shell 'echo {x} $ZG_CHUNK'", "$ZG_CHUNK is not set")
+    for values, expected in [("b", "b 1\n"), ("a,b", "a 1\nb 2\n")]:
+        ann.ok(f"zg run -k --cache --param x={values} --shell 'echo {{x}} $ZG_CHUNK'", expected)
     for count, values in [(3, "7,7,7"), (1, "6,7,7"), (2, "7,5-7,7,7")]:
         runs.expect(count, f"zg run --cache --param x={values} --shell ': equal {{x}}; {RANDOM}'")
 
@@ -182,19 +197,18 @@ def test_only_successes_are_reused_and_only_on_request(ann):
 
 
 def test_one_changed_sample_runs_one_chunk_of_each_stage(ann):
-    ann.write(
-        {f"samples/{number}.txt": f"sample {number}\n" for number in range(20)} | {"Makefile": ""}
-    )
+    ann.write({f"samples/{number}.txt": f"sample {number}\n" for number in range(20)})
     stages = [
         ("--each-file 'samples/*.txt'", "tr a-z A-Z < {file} > upper"),
         ("--input 'job:one.%{CHUNK}/upper'", "rev upper > reversed"),
         ("--input 'job:two.%{CHUNK}/reversed'", "cat reversed reversed > {file.stem}.twice"),
     ]
     runs = Runs(ann)
+    submit = "zg submit --cache --no-input"
 
     def run(*counts):
         for name, (options, script) in zip(["one", "two", "three"], stages):
-            ann.ok(f"zg submit --cache --name {name} {options} --shell '{script}; {RANDOM}'")
+            ann.ok(f"{submit} --name {name} {options} --shell '{script}; {RANDOM}'")
         ann.ok("zg job wait three && zg job get three out --merge --force")
         for name, count in zip(["one", "two", "three"], counts):
             runs.expect(count, f"zg job logs {name}")
@@ -218,7 +232,7 @@ def test_a_fetched_result_counts_when_another_command_reads_it(ann):
     for count, word in [(1, "first"), (0, "first"), (1, "second")]:
         ann.ok(f"zg run --get . --force --shell 'echo {word} > model'")
         runs.expect(count, f"zg run --cache --get . --shell 'cat model > report; {RANDOM}'")
-        ann.ok("cat report", f"{word}\n")
+        ann.ok("cat report; rm report", f"{word}\n")
 
     for count, names in [(1, "a,b"), (0, "a,b"), (1, "c")]:
         ann.ok(f"zg run --get . --merge --param x={names} --shell 'echo {{x}} > {{x}}.part'")

@@ -60,6 +60,7 @@ def test_a_venv_with_numpy_and_editable_packages(ann):
         ".venv/bin/python", "-m", "pip", "install", "-q", pinned("numpy"), "-e", ".", "-e", "../lib"
     )
 
+    ann.ok("zg allow ../lib")
     for command in [
         ".venv/bin/python train.py 1",
         ".venv/bin/f2py -v",
@@ -81,19 +82,14 @@ def test_a_venv_with_numpy_and_editable_packages(ann):
     ann.compare("python train.py 1")
     ann.compare("python train.py 0", code=1)
 
-    ann.notes("zg run -- python train.py 1", "sent this folder (", ", .venv (")
+    ann.ok("zg run -- python train.py 1")
     ann.ok("zg job ls last | grep -o '[^ ]*$'", "out/\nout/fit.json\n")
-    ann.fails("zg run -- touch .venv/x", "Read-only")
+    ann.ok("zg allow src")
     ann.ok(
         "cd /; zg run -- python -c 'import outer, inner; print(outer.BIAS + inner.BIAS)'", "220\n"
     )
 
     ann.profile = ""
-    ann.ok(
-        "zg run --no-input --software .venv -- python -c 'import numpy; "
-        "print(numpy.ones(2).sum())'",
-        "2.0\n",
-    )
     ann.ok("mv .venv/lib/python3* .venv/lib/python3.2")
     ann.fails("zg run -- .venv/bin/python -V", "needs Python 3.2")
 
@@ -134,16 +130,8 @@ def test_a_conda_environment(ann):
     ann.compare("venv/bin/python job.py")
 
     ann.ok(f"mkdir {prefix}/pkgs; echo cached > {prefix}/pkgs/a")
-    ann.fails(
-        f"PATH={prefix}/bin:$PATH zg run -- python job.py",
-        f"--software {prefix}",
-        "is not installed on the worker",
-    )
-    ann.ok(
-        f"zg run --software {prefix} -- sh -c 'python job.py > /dev/null; "
-        f"ls {prefix} | grep -cx -e pkgs -e bin'",
-        "1\n",
-    )
+    ann.ok(f"PATH={prefix}/bin:$PATH zg run -- python job.py")
+    assert "pkgs" not in ann.ok("zg job info last | grep -v '^env'")
 
 
 def test_an_environment_that_a_job_has_built(ann):
@@ -196,6 +184,19 @@ def test_an_r_script_with_a_library_of_functions(ann):
     ann.ok("zg run --cpus 2 -- Rscript -e 'library(parallel); cat(getOption(\"mc.cores\"))'", "2")
 
 
+def test_a_library_of_r_in_the_home(cluster, ann):
+    package = "Package: mine\nVersion: 1\nTitle: Mine\nDescription: Mine.\nLicense: MIT\n"
+    ann.write({"../mine/DESCRIPTION": package, "../mine/NAMESPACE": "export(f)\n"})
+    ann.write({"../mine/R/f.R": "f <- function() 42\n"})
+    library = "Rscript -e 'cat(path.expand(Sys.getenv(\"R_LIBS_USER\")))'"
+    ann.ok(f'mkdir -p "$({library})" && R CMD INSTALL --no-docs --no-test-load ../mine')
+
+    if cluster.lacks:
+        ann.fails("zg run -- Rscript -e 'mine::f()'", "worker")
+    else:
+        assert "42" in ann.compare("Rscript -e 'mine::f()'")
+
+
 def test_sqlite_leaves_results_only_if_it_writes(ann):
     ann.ok(
         "mkdir db; sqlite3 db/big.db 'create table t as select value, "
@@ -222,17 +223,20 @@ def test_a_wrapper_script_finds_its_neighbours(ann):
             "../far/x": "x\n",
         }
     )
-    ann.ok('ln -s ../far data; ln -s "$PWD/bin/lib.sh" absolute; ln -s "$PWD" ../alias')
+    ann.ok('ln -s "$PWD" ../alias')
 
     for command in [
         "bin/count.sh",
         "./bin/count.sh",
         '"$PWD/bin/count.sh"',
-        "../tools/run.sh",
-        "cat data/x absolute",
-        "sh -c 'cat */x; stat -c \"%n %a %y\" bin/*'",
+        "sh -c 'stat -c \"%n %a %y\" bin/*'",
     ]:
         ann.compare(command)
+    ann.compare("../tools/run.sh", "--input ../tools")
+
+    ann.ok("ln -s ../far data")
+    ann.compare("cat data/x", "--input ../far")
+    ann.ok("rm data")
 
     ann.ok("echo 'echo two' > bin/lib.sh")
     ann.profile = 'PATH="$PWD/bin:$PATH"; '
@@ -241,116 +245,76 @@ def test_a_wrapper_script_finds_its_neighbours(ann):
     ann.ok('zg run -- cat "$PWD/bin/lib.sh"', "echo two\n")
 
     ann.write({"../bin/sort": "#!/bin/sh\necho mine\n"})
-    ann.fails(
-        "PATH=~/bin:$PATH zg run -- sort", "bin/sort is not installed on the worker", "--software"
-    )
+    ann.ok("PATH=~/bin:$PATH zg run -- sort", "mine\n")
 
 
-def test_what_is_sent_and_what_stays_here(ann):
+def test_no_command_has_to_name_its_files(ann):
     ann.write(
         {
-            ".gitignore": "big/\n*.key\n",
-            ".git/HEAD": "",
+            ".gitignore": "big/\n*.csv\n",
             "a.txt": "a\n",
             "big/b": "b\n",
-            "secret.key": "k\n",
-        }
-    )
-    everything = "zg run --input . -- sh -c 'find . -type f | sort'"
-    assert (
-        ann.notes(everything, "sent this folder (2 files", "left out: big/")
-        == "./.gitignore\n./a.txt\n"
-    )
-
-    ann.ok("zg run -- cat --number big/b", "     1\tb\n")
-    ann.ok("zg run -- dd if=big/b status=none", "b\n")
-    ann.ok("zg run --input big/b -- sh -c 'cat a.txt */b'", "a\nb\n")
-    ann.fails("zg run -- sh -c 'cat a.txt b*/b'", "left out: big/")
-    ann.fails("zg run -- sh -c 'cat a.$(echo txt)'", "--input .")
-    ann.fails("zg run --no-input -- cat a.txt", "No such file")
-
-    ann.ok("zg -q run --array 1-2 -- sh -c 'echo > x'; zg job get last; zg job get last .")
-    ann.ok(everything, "./.gitignore\n./a.txt\n")
-
-    ann.ok("truncate -s 300M huge")
-    assert (
-        ann.notes("zg run -- sh -c 'ls; cat a.txt'", "more than 256", "--input .") == "a.txt\na\n"
-    )
-    assert ann.notes("cd; echo h > h; zg run -- sh -c 'ls; cat h'", "home directory") == "h\nh\n"
-
-    show = "sh -c 'echo $A_1,$A_2,$TOKEN,$TZ,$PYTHONPATH'"
-    ann.profile = "export A_1=1 A_2=2 TOKEN=t TZ=Asia/Tokyo PYTHONPATH=/p; "
-    for options, expected in [
-        ("", ",,"),
-        ("--env 'A_*'", "1,2,"),
-        ("--env-all --env A_1=3", "3,2,t"),
-    ]:
-        ann.ok(f"zg run {options} -- {show}", f"{expected},Asia/Tokyo,/p\n")
-
-
-def test_surprises_are_named(ann):
-    ann.write(
-        {
-            ".gitignore": "*.csv\n.env\nout/\n",
-            ".git/info/exclude": "notes\n",
-            ".env": "",
-            "notes": "",
-            "in/a": "a\n",
-            "in/b.csv": "",
-            "out/old": "",
-        }
-    )
-    ann.write(
-        {
-            "../keys/k": "",
-            "../tools/sort": "#!/bin/sh\n",
-            "my data": "d\n",
+            "in/c.csv": "c\n",
             "test_a.py": "import unittest\nclass T(unittest.TestCase):\n  def test(s): s.fail()\n",
         }
     )
-    ann.ok("ln -s ../keys link")
+    ann.ok("git init -q; zg -q run --array 1-2 --get got -- sh -c 'echo x > x'")
 
-    ann.notes(
-        "zg run -- true --exclude=.env",
-        "left out: out/, notes, in/b.csv;",
-        "named by the command: .env",
-        "followed links: link to /",
-    )
-    ann.notes(
-        "PATH=~/tools:$PATH zg run --shell 'sort /dev/null'", "tools/sort is not sent", "--software"
-    )
+    ann.compare("sh -c 'find . -type f | sort; cat a.$(echo txt) b*/b */*.csv got/*/x'")
     ann.fails("zg run -- python3 -m unittest", "FAILED")
-    ann.ok("zg run --shell 'cat my\\ data'", "d\n")
-    ann.ok("zg run --input in/a --shell 'for f in a; do cat $f; done'", "a\n")
-    ann.ok(
-        "zg -q run --each-file 'in/?' --get . --merge -- cp {file} out/{file.name}; cat out/a",
-        "a\n",
-    )
+    ann.fails("zg run --no-input -- cat a.txt", "No such file")
     ann.ok("zg run --param n=root --shell 'p=run; echo $p{n} ~{n}'", "runroot ~root\n")
 
-    ann.write(
-        {
-            "w.sh": (
-                "#!/bin/sh\nPATH=$PWD/.venv/bin:$PATH; python3 -c 'import sys; print(sys.prefix)'\n"
-            )
-        }
-    )
+    script = "PATH=$PWD/.venv/bin:$PATH; python3 -c 'import sys; print(sys.prefix)'"
+    ann.write({"w.sh": f"#!/bin/sh\n{script}\n"})
     ann.ok("python3 -m venv --without-pip .venv")
     assert ".venv" in ann.compare("./w.sh")
-    ann.notes("zg run -- cat in/a", ".venv/")
 
 
-def test_a_get_replaces_only_what_is_on_the_cluster(ann):
-    ann.write({"in": "1\n", "mine": "precious\n"})
-    ann.ok(
-        "zg -q run --get . -- sh -c 'echo 2 >> in; echo a > out'; zg -q run --get . "
-        "-- sh -c 'echo b > o$(echo ut)'; cat in out",
-        "1\n2\nb\n",
-    )
-    ann.ok(
-        "zg -q run -- sh -c 'echo 3 >> in; echo c > out; echo > m$(echo ine)'; "
-        "echo edit | tee -a in out"
-    )
+def test_a_worker_that_cannot_mount_takes_only_whole_projects(cluster, ann):
+    ann.write({"small": "s\n", "../data/a": "a\n", ".env": "A=1"})
+    ann.ok("mkdir large; truncate -s 300M large/data; zg allow ~/data")
+    if not {"fuse", "overlay", "namespaces"} & set(cluster.lacks):
+        ann.ok("zg run --shell 'cat s* ~/d*/a'", "s\na\n")
+        return
+
+    ann.fails("zg run -- cat small", "large", ".env", "--input", ".zgignore")
+    ann.write({".zgignore": "large\n.env\n"})
+    ann.ok("head -c 40M /dev/urandom > medium")
+    ann.compare("sh -c 'cat s* m* | cksum'")
+
+    ended = ann.run("zg run --shell 'cat ~/d*/a'")
+    assert ended.code != 0 and ("home" in ended.error or "sandbox" in ended.error), ended
+
+
+def test_a_file_that_is_saved_in_the_home_is_never_lost(cluster, ann):
+    ann.write({"save.sh": "echo m > ~/model\n"})
+    ann.ok("zg run --get got -- sh save.sh")
+    ann.ok(f"cat got/.zg/root{ann.home}/model", "m\n")
+
+    # Java asks the user database for the home.
+    if "namespaces" not in cluster.lacks:
+        ann.write({"save.sh": 'echo j > "$(getent passwd $(id -u) | cut -d: -f6)/java"\n'})
+        ann.ok("zg run --get got -- sh save.sh")
+        ann.ok(f"cat got/.zg/root{ann.home}/java", "j\n")
+
+
+def test_an_absolute_link_into_the_project_never_dangles(cluster, ann):
+    ann.write({"d/a": "1\n"})
+    ann.ok('ln -s "$PWD/d" data')
+
+    if "namespaces" in cluster.lacks:
+        ann.fails("zg run -- ls", "data names", "sandbox")
+    else:
+        ann.compare("sh -c 'cat da*/*'")
+
+
+def test_a_get_keeps_what_was_edited(ann):
+    ann.write({"in": "1\n"})
+    ann.ok("zg -q run --get . --shell 'echo 2 >> in; echo a > out'")
+    ann.ok("zg -q run --get . --shell 'echo b > out'; cat in out", "1\n2\nb\n")
+
+    ann.ok("zg -q run --shell 'echo 3 >> in; echo c > out'; echo edit | tee -a in out")
     ann.fails(
         "zg job get last .",
         "in: cannot write: a different file",
@@ -359,17 +323,7 @@ def test_a_get_replaces_only_what_is_on_the_cluster(ann):
     )
     ann.ok("cat in out", "1\n2\nedit\nb\nedit\n")
     ann.ok("zg job get last . --force > /dev/null; cat in out", "1\n2\n3\nc\n")
-    ann.ok("zg -q run --get . -- rm in; cat in", "1\n2\n3\n")
-
-    ann.write(
-        {
-            "a.txt": "a\n",
-            "b.txt": "precious\n",
-            "s.sh": "[ -e b.txt ] || echo default > b.txt; [ ! -e a.txt ] || echo more >> a.txt",
-        }
-    )
-    ann.fails("zg run --each-file '*.txt' --get . --merge -- sh s.sh", "b.txt: cannot write")
-    ann.ok("cat a.txt b.txt", "a\nmore\nprecious\n")
+    assert ann.notes("zg run --get . -- rm in; cat in", "deleted in") == "1\n2\n3\n"
 
 
 def test_the_examples_of_the_readme_run_as_typed(ann):

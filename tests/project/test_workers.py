@@ -109,15 +109,12 @@ def test_each_chunk_gets_pristine_inputs_and_returns_only_its_own_changes(ann):
         assert files_below(ann.home / f"got/{number:03}") == expected[name], f"{number}: {name}"
 
 
-def test_a_chunk_with_its_own_file_sees_the_folder_but_no_file_of_another(ann):
+def test_a_chunk_with_its_own_file_changes_no_file_of_another(ann):
     names = [f"{number:02}" for number in range(40)]
     ann.write({f"in/{name}.txt": f"{name}\n" for name in names} | {"header": "head\n"})
-    script = "find . -type f | sort; cat header {file} > copy; cp copy {file}; echo > header"
+    script = "ls in | wc -l; cat header {file} > copy; cp copy {file}; echo > header"
 
-    ann.ok(
-        f"zg run -k --input . --each-file 'in/*.txt' --get ../got --shell '{script}'",
-        "".join(f"./header\n./in/{name}.txt\n" for name in names),
-    )
+    ann.ok(f"zg run --each-file 'in/*.txt' --get ../got --shell '{script}'", "40\n" * 40)
 
     for number, name in enumerate(names, 1):
         got = ann.home / f"got/{number:02}"

@@ -4,7 +4,8 @@ use std::process::{Command, Output};
 use std::sync::OnceLock;
 
 /// The commands that `zg --help` does not list.
-pub const UNLISTED: [&str; 6] = [
+pub const UNLISTED: [&str; 7] = [
+    "answer",
     "man",
     "master",
     "loadbalancer",

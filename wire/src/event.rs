@@ -83,6 +83,10 @@ pub enum LogEvent<'a> {
     /// before it is released by this event.
     #[bilrost(tag(9), message)]
     ChunksReleased { job: JobId, ranges: Vec<ChunkRange> },
+    /// These waiting chunks do not start until they are released: they need an answer about the
+    /// job's view.
+    #[bilrost(tag(15), message)]
+    ChunksBlocked { job: JobId, ranges: Vec<ChunkRange> },
     /// The job's scheduling settings have changed.
     #[bilrost(tag(10), message)]
     JobChanged { job: JobId, control: JobControl },
@@ -125,7 +129,7 @@ pub enum LogEvent<'a> {
     },
 }
 
-choice_record!(LogEvent<'a>, 1 - 14);
+choice_record!(LogEvent<'a>, 1 - 15);
 
 impl<'a> LogEvent<'a> {
     /// Appends the event as a string.
@@ -148,6 +152,7 @@ impl<'a> LogEvent<'a> {
             | LogEvent::ChunksLeased { job, .. }
             | LogEvent::ChunksWaiting { job, .. }
             | LogEvent::ChunksReleased { job, .. }
+            | LogEvent::ChunksBlocked { job, .. }
             | LogEvent::JobChanged { job, .. }
             | LogEvent::JobPlaced { job, .. }
             | LogEvent::JobEnded { job, .. } => Some(*job),

@@ -19,7 +19,7 @@ mod transfer;
 pub use addition::{JobAdditions, JobCopy, Service, Volume};
 pub use cache::{CacheMark, EARLIER_JOBS_MAX, JobCache};
 pub use checkup::{CHECKUP_CREATED, CHECKUP_INPUT, CHECKUP_INPUT_LENGTH};
-pub use fit::{JobDemand, JobShape, Misfit, WAIT_HINT, WorkerFacts, WorkerKind};
+pub use fit::{COPY_HINT, JobDemand, JobShape, Misfit, WAIT_HINT, WorkerFacts, WorkerKind};
 pub use placeholder::{
     ChunkValues, PlaceholderError, PlaceholderValues, Substitute, Substitution, TemplateNames,
     check_placeholders, expand, replace, shell_word,

@@ -62,6 +62,7 @@ mod timer;
 pub mod tree;
 pub mod usage;
 pub mod variables;
+pub mod view;
 mod writer;
 mod z85;
 

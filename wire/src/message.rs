@@ -734,6 +734,12 @@ messages! {
     70 WorkerSurvey "worker_survey" from [Worker] min 33 {
         boot: BootNonce;
     } body "The record `Survey`."
+
+    /// Adds a layer to the view of a job, and settles questions of its workers. Answered with `committed`.
+    71 AnswerView "answer_view" from [Client] min 49 {
+        request: u64;
+        job_uuid: JobId;
+    } body "The record `ViewAnswer`."
 }
 
 inbound! {
@@ -742,7 +748,7 @@ inbound! {
         WorkerStatus FileRequest Error NodeHello Lost LoadBalancerHeartbeat SubmitJob CancelJob RecordFile Query Watch
         ChangeMaster DropFiles PinFile ForgetJob ChangeNode LedgerCommand ReadOutput OutputRead ChangeAccess ShareJob
         ChangeJob SubmitGraph RequeueChunk ChunkRequeued SessionRequest SessionReply AdoptResults ExplainJob
-        JobExplained SignalChunk ChunkSignaled SwitchBuild LeaseRequest WorkerSurvey
+        JobExplained SignalChunk ChunkSignaled SwitchBuild LeaseRequest WorkerSurvey AnswerView
     }
 }
 

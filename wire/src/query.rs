@@ -17,6 +17,7 @@ use crate::secret::{AssignmentProof, RegistryLogin, SecretRecord, SecretsAnswer}
 use crate::segment::SegmentRecord;
 use crate::survey::NodeSurvey;
 use crate::usage::{BudgetRecord, ProjectRecord, UsageGroup, UsageRecord};
+use crate::view::{AskingJobs, ViewNews};
 use crate::{
     AccountId, ClientKey, DecodeError, FileId, FixedPart, Hash, JobId, NodeId, Query, Record,
     choice_record,
@@ -532,6 +533,30 @@ pub struct BackupPart {
     pub length: u64,
 }
 
+/// For the owner of a job and its workers: reads the questions and answers about its view.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct AskView {
+    #[bilrost(1)]
+    pub job: JobId,
+    /// Number of the answers that the sender has.
+    #[bilrost(2)]
+    pub known: u32,
+    /// Real paths that these answers lack. They become questions, unless there are newer answers.
+    #[bilrost(tag(3), encoding(plainbytes))]
+    pub paths: Vec<Vec<u8>>,
+}
+
+/// Finds the sender's unfinished jobs whose views come from one computer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ListAsking {
+    /// See `ViewOrigin::computer`.
+    #[bilrost(1)]
+    pub computer: Hash,
+    /// True while that computer uploads an answer, so that runs go on waiting.
+    #[bilrost(2)]
+    pub is_uploading: bool,
+}
+
 /// Implements the traits of the queries, and defines `AnyQuestion`. A list has the type of its
 /// items in brackets.
 macro_rules! questions {
@@ -622,4 +647,6 @@ questions! {
     37 ReadBackup "backup" -> BackupPart;
     38 GetHealth "health" -> MasterHealth;
     39 ListSurveys "surveys" -> [NodeSurvey];
+    40 AskView "view" -> ViewNews;
+    41 ListAsking "asking jobs" -> AskingJobs;
 }

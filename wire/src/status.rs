@@ -134,11 +134,12 @@ numbered!(
     /// canceled; its outputs are kept, but the chunk's state does not change. `WorkerLost` = the worker was lost; a
     /// result with this cause holds the outputs that the worker saved last. `Requeued` = the job's owner stopped the
     /// program to run it again; this does not count as a retry. `WorkerEnded` = the worker reached the end that it was
-    /// started with; only the third such run fails its chunk.
+    /// started with; only the third such run fails its chunk. `Unanswered` = the program needed a file that the user's
+    /// computer has not sent; the chunk is held until it does, and fails after three days.
     Cause: u8 { None = 0 "none", Exit = 1 "exit", Signal = 2 "signal", Oom = 3 "oom", Timeout = 4 "timeout",
         WorkerLost = 5 "worker_lost", InputMissing = 6 "input_missing", Policy = 7 "policy",
         Canceled = 8 "canceled", Requeued = 9 "requeued", Interrupted = 10 "interrupted",
-        WorkerEnded = 11 "worker_ended" }
+        WorkerEnded = 11 "worker_ended", Unanswered = 12 "unanswered" }
 );
 
 numbered!(

@@ -10,19 +10,23 @@
 //! children of a directory are neighbours, sorted by name, so that a name is found by binary
 //! search.
 //!
+//! A *layer* is a tree that describes a part of the user's files (`crate::view`). It begins with
+//! `"zgtree3\n"`, its entries have a state, and their times of change follow the names.
+//!
 //! Trees come from clients, so `decode` checks everything once: ranges, names and order. After that
 //! no method fails or panics, even if the bytes change later; the results are then wrong but
 //! harmless. Symlinks may lead anywhere, as in any directory: only programs follow them, with their
 //! own rights.
 
 use zerocopy::little_endian::I64;
-use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 pub use crate::EntryKind;
 use crate::limit::{MIB, NAME_SIZE_MAX, PATH_SIZE_MAX};
 use crate::{FileId, Hash, U16, U32, U64, Writer, bytes_text};
 
 pub const MAGIC: &[u8; 8] = b"zgtree2\n";
+pub const LAYER_MAGIC: &[u8; 8] = b"zgtree3\n";
 /// Maximum number of entries, including the root.
 pub const ENTRIES_MAX: usize = 10_000_000;
 /// Maximum nesting depth of directories. Unless their names are very short, paths reach
@@ -65,8 +69,8 @@ pub struct Entry {
     name_length: U16,
     /// 0 file, 1 directory, 2 symlink.
     kind: u8,
-    /// Zero.
-    reserved: u8,
+    /// See `EntryState`. Zero unless the tree is a layer.
+    state: u8,
     /// Position in `Tree::files` of the stored file that holds the content, or `NO_FILE`.
     file: U32,
     /// File: offset of the bytes in the stored file. Directory: position of the first child.
@@ -84,6 +88,42 @@ pub struct Entry {
     hash: Hash,
 }
 
+/// What a layer knows about an entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EntryState {
+    /// A file is stored, and a directory has all of its names here or in earlier layers.
+    Present = 0,
+    /// A file is not stored, and a directory may have more names.
+    Pending = 1,
+    /// Programs are told that it does not exist.
+    Hidden = 2,
+    /// The user has not allowed to send the file.
+    Denied = 3,
+    /// It is gone, or no longer what the job was to see.
+    Changed = 4,
+    /// A directory that only leads to other entries. Another layer describes it.
+    Passed = 5,
+}
+
+impl EntryState {
+    const ALL: [Self; 6] = [
+        Self::Present,
+        Self::Pending,
+        Self::Hidden,
+        Self::Denied,
+        Self::Changed,
+        Self::Passed,
+    ];
+}
+
+/// The time of an entry's last change of any kind, in a layer. 12 bytes.
+#[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
+#[repr(C)]
+struct ChangeTime {
+    s: I64,
+    ns: U32,
+}
+
 const HEADER_SIZE: usize = 24;
 const _: () = assert!(size_of::<TreeFile>() == 40);
 const _: () = assert!(size_of::<Entry>() == 80);
@@ -96,6 +136,11 @@ impl Entry {
             1 => EntryKind::Directory,
             _ => EntryKind::Symlink,
         }
+    }
+
+    pub fn state(&self) -> EntryState {
+        let state = EntryState::ALL.get(usize::from(self.state));
+        state.copied().unwrap_or(EntryState::Changed)
     }
 
     /// Permission bits.
@@ -175,6 +220,7 @@ pub struct Tree<B> {
     bytes: B,
     files: usize,
     entries: usize,
+    is_layer: bool,
 }
 
 /// The fixed start of a tree. 24 bytes.
@@ -192,6 +238,16 @@ const _: () = assert!(size_of::<Head>() == HEADER_SIZE);
 impl<B: AsRef<[u8]>> Tree<B> {
     /// Checks the bytes without copying them.
     pub fn decode(bytes: B) -> Result<Self, TreeError> {
+        Self::decode_as(bytes, false)
+    }
+
+    /// Like `decode`, for a layer. No reader of plain trees may get one: it would take files that
+    /// are not stored for empty ones.
+    pub fn decode_layer(bytes: B) -> Result<Self, TreeError> {
+        Self::decode_as(bytes, true)
+    }
+
+    fn decode_as(bytes: B, is_layer: bool) -> Result<Self, TreeError> {
         let layout = |what| TreeError::Layout { what };
         let all = bytes.as_ref();
         if all.len() as u64 > SIZE_MAX {
@@ -199,7 +255,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
         }
 
         let (head, _) = Head::ref_from_prefix(all).map_err(|_| layout("it is too short"))?;
-        if &head.magic != MAGIC {
+        if &head.magic != if is_layer { LAYER_MAGIC } else { MAGIC } {
             return Err(layout("the magic number is wrong"));
         }
 
@@ -209,14 +265,16 @@ impl<B: AsRef<[u8]>> Tree<B> {
             return Err(layout("it has no entries or too many"));
         }
         // Both counts are below 2^32: 64 bits hold the sum.
-        let names_at = HEADER_SIZE as u64 + files as u64 * 40 + entries as u64 * 80;
-        if names_at.checked_add(head.names_length.get()) != Some(all.len() as u64) {
+        let entry_size = size_of::<Entry>() + usize::from(is_layer) * size_of::<ChangeTime>();
+        let fixed = HEADER_SIZE as u64 + files as u64 * 40 + entries as u64 * entry_size as u64;
+        if fixed.checked_add(head.names_length.get()) != Some(all.len() as u64) {
             return Err(layout("its length does not match its counts"));
         }
 
         let tree = Self {
             files,
             entries,
+            is_layer,
             bytes,
         };
         tree.check_files()?;
@@ -249,6 +307,27 @@ impl<B: AsRef<[u8]>> Tree<B> {
             .get(begin..begin + self.entries * 80)
             .unwrap_or_default();
         <[Entry]>::ref_from_bytes(bytes).unwrap_or_default()
+    }
+
+    pub fn is_layer(&self) -> bool {
+        self.is_layer
+    }
+
+    /// Time of the last change of any kind to one of `entries`. Only layers have one of their own.
+    pub fn changed(&self, entry: &Entry) -> EntryTime {
+        let end = std::ptr::from_ref(entry).addr();
+        let following = self.entries().as_ptr_range().end.addr().wrapping_sub(end);
+        let distance = following / size_of::<Entry>() * size_of::<ChangeTime>();
+
+        let bytes = self.bytes.as_ref();
+        let start = bytes.len().checked_sub(distance).filter(|_| self.is_layer);
+        match start.and_then(|start| ChangeTime::ref_from_prefix(&bytes[start..]).ok()) {
+            Some((time, _)) => EntryTime {
+                s: time.s.get(),
+                ns: time.ns.get().min(999_999_999),
+            },
+            None => entry.modified(),
+        }
     }
 
     /// Name of the entry, without its directory; the name of the root is empty.
@@ -398,7 +477,12 @@ impl<B: AsRef<[u8]>> Tree<B> {
             if at as u64 >= next {
                 return wrong("it is not in any directory");
             }
-            if entry.reserved != 0
+            let states = if self.is_layer {
+                EntryState::ALL.len()
+            } else {
+                1
+            };
+            if usize::from(entry.state) >= states
                 || entry.mode.get() > 0o777
                 || entry.mtime_ns.get() >= 1_000_000_000
             {
@@ -437,6 +521,12 @@ impl<B: AsRef<[u8]>> Tree<B> {
 
     fn check_file(&self, at: usize, entry: &Entry) -> Result<(), TreeError> {
         let wrong = |what| Err(TreeError::Entry { entry: at, what });
+        if entry.state() != EntryState::Present {
+            return match entry.file.get() {
+                NO_FILE => Ok(()),
+                _ => wrong("a file that is not stored must not refer to a stored file"),
+            };
+        }
         if entry.hash.is_nil() {
             return wrong("it has no hash");
         }
@@ -519,6 +609,8 @@ pub struct TreeWriter {
     files: Vec<TreeFile>,
     entries: Vec<Entry>,
     names: Vec<u8>,
+    /// For each entry.
+    changed: Vec<ChangeTime>,
 }
 
 impl TreeWriter {
@@ -528,6 +620,7 @@ impl TreeWriter {
             files: Vec::new(),
             entries: Vec::new(),
             names: Vec::new(),
+            changed: Vec::new(),
         };
         writer.push(b"", 1, modified, 0o755);
         writer
@@ -628,10 +721,30 @@ impl TreeWriter {
         entry.first = U64::new(first);
     }
 
+    /// Sets what only the entries of a layer have.
+    pub fn set_state(&mut self, entry: usize, state: EntryState, changed: EntryTime) {
+        self.entries[entry].state = state as u8;
+        self.changed[entry] = ChangeTime {
+            s: I64::new(changed.s),
+            ns: U32::new(changed.ns),
+        };
+    }
+
     /// Serializes the tree.
     pub fn finish(self) -> Vec<u8> {
+        self.encode(MAGIC)
+    }
+
+    /// Serializes the tree as a layer.
+    pub fn finish_layer(self) -> Vec<u8> {
+        let mut bytes = self.encode(LAYER_MAGIC);
+        bytes.extend_from_slice(self.changed.as_bytes());
+        bytes
+    }
+
+    fn encode(&self, magic: &[u8; 8]) -> Vec<u8> {
         let head = Head {
-            magic: *MAGIC,
+            magic: *magic,
             files: U32::new(self.files.len() as u32),
             entries: U32::new(self.entries.len() as u32),
             names_length: U64::new(self.names.len() as u64),
@@ -650,7 +763,7 @@ impl TreeWriter {
             name_offset: U64::new(self.names.len() as u64),
             name_length: U16::new(name.len() as u16),
             kind,
-            reserved: 0,
+            state: 0,
             file: U32::new(NO_FILE),
             first: U64::new(0),
             length: U64::new(0),
@@ -659,6 +772,7 @@ impl TreeWriter {
             mode: U32::new(mode & 0o777),
             hash: Hash::NIL,
         });
+        self.changed.push(ChangeTime::new_zeroed());
         self.names.extend_from_slice(name);
         self.entries.len() - 1
     }

@@ -7,8 +7,8 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
     ("Set for every chunk", &[
         ("ZG_JOB_NUMBER", "The number of the job."),
         ("ZG_JOB_ID", "The uuid of the job."),
-        ("ZG_CHUNK", "The number of the chunk in the job's array. Not set if the job has a table and `--cache`."),
-        ("ZG_CHUNK_COUNT", "The number of chunks that the job has. Not set if `ZG_CHUNK` is not."),
+        ("ZG_CHUNK", "The number of the chunk in the job's array."),
+        ("ZG_CHUNK_COUNT", "The number of chunks that the job has."),
         ("ZG_ATTEMPT", "The number of this attempt, from 1. It rises after a failure, and after the loss of a worker."),
         ("ZG_CPUS", "The CPUs of the chunk; may be a fraction."),
         ("ZG_MEM", "Its memory limit in bytes; 0 = it has none."),

@@ -158,6 +158,7 @@ fn a_table_and_a_project_keep_their_bytes() {
             version: "3".into(),
         }],
         object_columns: Vec::new(),
+        view: None,
     };
 
     check(
@@ -177,6 +178,7 @@ fn a_cache_secrets_and_objects_keep_their_bytes() {
         cache: Some(JobCache {
             earlier: vec![JOB],
             is_chosen: true,
+            ignores_numbers: false,
         }),
         ..JobSpec::default()
     };

@@ -116,7 +116,7 @@ impl Listing {
             .collect();
         for ((chunk, bundle), index) in bundles.iter().zip(from.read_all(&addresses)?) {
             let index = OutputIndex::decode(&index)?;
-            for (entry, place) in bundle.places(&index.outputs) {
+            for (entry, place) in bundle.places(&index.outputs).filter(is_inside) {
                 let path = [self.name(*chunk).as_bytes(), b"/", &entry.name].concat();
                 found.push((path, entry.clone(), place));
             }
@@ -176,6 +176,11 @@ impl Listing {
     }
 }
 
+/// Only the results in a chunk's working directory become the inputs of others.
+fn is_inside((entry, _): &(&OutputEntry, Option<FileAddress>)) -> bool {
+    !wire::view::is_outside_result(&entry.name)
+}
+
 /// Lists the outputs of a chunk.
 pub fn outputs_of(bundle: &Bundle, from: &StoredReader<'_>) -> Result<Vec<Placed>, InputError> {
     outputs_of_all(std::slice::from_ref(bundle), from)
@@ -197,6 +202,7 @@ pub fn outputs_of_all(
         outputs.extend(
             bundle
                 .places(&index.outputs)
+                .filter(is_inside)
                 .map(|(entry, place)| (entry.name.clone(), entry.clone(), place)),
         );
     }

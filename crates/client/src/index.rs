@@ -5,8 +5,7 @@
 //! unwritable at any time: then files are read again, and nothing is taken for a result of an
 //! earlier `zg job get`.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, Metadata};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -14,9 +13,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use content::{hash_bytes, hash_file};
-use wire::job::TableRow;
-use wire::{Hash, JobId};
+use content::hash_bytes;
+use wire::Hash;
 
 /// Number of entries that an index keeps although they were not used.
 const UNUSED_MAX: usize = 100_000;
@@ -41,12 +39,6 @@ impl FileStamp {
             .into_iter()
             .chain(times);
         Self::of_bytes(&numbers.flat_map(u64::to_le_bytes).collect::<Vec<u8>>())
-    }
-
-    /// Identifies an absolute path, or a content at that path.
-    fn of_place(path: &Path, content: Option<Hash>) -> Self {
-        let content = content.as_ref().map_or(&[][..], |hash| &hash.0);
-        Self::of_bytes(&[path.as_os_str().as_bytes(), &[0], content].concat())
     }
 
     /// Identifies a directory, whatever it contains, until it is renamed or made again.
@@ -94,41 +86,6 @@ impl HashIndex {
     /// The hashes of the results that were written to a directory.
     pub(crate) fn of_written(directory: &Path) -> Self {
         Self::open("written", directory)
-    }
-
-    /// The results that were added to a directory, and not put in the place of an input, each with
-    /// the hash of the command that has made it.
-    pub(crate) fn of_added(directory: &Path) -> Self {
-        Self::open("added", directory)
-    }
-
-    /// Records an added file, so that it is known by its content once its stamp has changed.
-    pub(crate) fn insert_added(
-        &mut self,
-        path: &Path,
-        stamp: FileStamp,
-        content: Hash,
-        command: Hash,
-    ) {
-        self.insert(stamp, command);
-        self.insert(FileStamp::of_place(path, None), Hash::NIL);
-        self.insert(FileStamp::of_place(path, Some(content)), command);
-    }
-
-    /// The command that has added a file or directory.
-    pub(crate) fn maker_of(&self, path: &Path, found: &Metadata) -> Option<Hash> {
-        if found.is_dir() {
-            return self.peek(FileStamp::of_directory(path, found));
-        }
-        self.peek(FileStamp::of_file(found)).or_else(|| {
-            self.peek(FileStamp::of_place(path, None))?;
-            let content = if found.is_file() {
-                hash_file(fs::File::open(path).ok()?).ok()?.0
-            } else {
-                hash_bytes(fs::read_link(path).ok()?.as_os_str().as_bytes())
-            };
-            self.peek(FileStamp::of_place(path, Some(content)))
-        })
     }
 
     fn open(subject: &str, directory: &Path) -> Self {
@@ -186,11 +143,11 @@ impl HashIndex {
             bytes.extend(hash.0);
         }
         bytes.extend(hash_bytes(&bytes).0);
-        let _ = replace(file, &bytes);
+        let _ = replace_cached(file, &bytes);
     }
 }
 
-/// The directories that `zg job get` has made. They are not sent with the folder.
+/// The directories that `zg job get` has made. A later get refreshes the files in them.
 #[derive(Debug)]
 pub struct ResultDirectories(HashIndex);
 
@@ -218,90 +175,6 @@ impl ResultDirectories {
     }
 }
 
-/// Identifies a command in an index. `words` are its arguments, or its only script.
-pub fn command_hash<'a>(words: impl IntoIterator<Item = &'a [u8]>) -> Hash {
-    hash_bytes(&words.into_iter().collect::<Vec<_>>().join(&0))
-}
-
-/// Identifies the command of one chunk, from the `command_hash` of its job.
-pub fn row_hash(command: Hash, row: &TableRow) -> Hash {
-    if row.0.is_empty() {
-        command
-    } else {
-        hash_bytes(&[&command.0[..], &row.name()].concat())
-    }
-}
-
-/// The files and directories that `zg job get` has added anywhere, and whose content has not
-/// changed since.
-#[derive(Debug, Default)]
-pub struct AddedResults(RefCell<BTreeMap<PathBuf, HashIndex>>);
-
-impl AddedResults {
-    /// True for an added file, and for an added directory with nothing else in it. With `commands`,
-    /// only what these have made counts. `path` must be canonical.
-    pub fn contains(
-        &self,
-        path: &Path,
-        found: &Metadata,
-        commands: Option<&BTreeSet<Hash>>,
-    ) -> bool {
-        let maker = path
-            .ancestors()
-            .skip(usize::from(!found.is_dir()))
-            .find_map(|directory| {
-                let mut indexes = self.0.borrow_mut();
-                if !indexes.contains_key(directory) {
-                    indexes.insert(directory.to_owned(), HashIndex::of_added(directory));
-                }
-                indexes[directory].maker_of(path, found)
-            });
-        let is_added = |entry: io::Result<fs::DirEntry>| {
-            entry.is_ok_and(|entry| {
-                entry
-                    .metadata()
-                    .is_ok_and(|found| self.contains(&entry.path(), &found, commands))
-            })
-        };
-        maker.is_some_and(|maker| commands.is_none_or(|commands| commands.contains(&maker)))
-            && (!found.is_dir()
-                || fs::read_dir(path).is_ok_and(|mut entries| entries.all(is_added)))
-    }
-}
-
-/// The local files that a cached job has its rows from, or has sent to single chunks.
-#[derive(Debug, Default)]
-pub struct RowFiles(HashIndex);
-
-impl RowFiles {
-    fn index(job: JobId) -> HashIndex {
-        HashIndex::open("rows", job.to_string().as_ref())
-    }
-
-    /// Adds those of an earlier job, as far as this machine knows them.
-    pub fn inherit(&mut self, job: JobId) {
-        self.0.used.append(&mut Self::index(job).unused);
-    }
-
-    /// `path` is absolute.
-    pub fn insert(&mut self, path: &Path) {
-        self.0.insert(FileStamp::of_place(path, None), Hash::NIL);
-    }
-
-    pub fn contains(&self, path: &Path) -> bool {
-        !self.0.used.is_empty() && self.0.peek(FileStamp::of_place(path, None)).is_some()
-    }
-
-    pub fn save(self, job: JobId) {
-        HashIndex {
-            has_changed: !self.0.used.is_empty(),
-            used: self.0.used,
-            ..Self::index(job)
-        }
-        .save();
-    }
-}
-
 /// The entries of a file. A damaged one has none.
 fn read(file: &Path) -> BTreeMap<FileStamp, Hash> {
     let bytes = fs::read(file).unwrap_or_default();
@@ -317,7 +190,8 @@ fn read(file: &Path) -> BTreeMap<FileStamp, Hash> {
         .collect()
 }
 
-fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
+/// Writes a file of the `cache_directory`, and deletes those that are too old.
+pub fn replace_cached(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let directory = file.parent().expect("it is in the cache directory");
     let mut new = tempfile::NamedTempFile::new_in(directory)?;
     new.write_all(bytes)?;
@@ -332,7 +206,7 @@ fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// The directory of the indexes, which only this user can write. A user without a home has it in
 /// `/tmp`.
-fn cache_directory() -> Option<PathBuf> {
+pub fn cache_directory() -> Option<PathBuf> {
     let variable = |name| {
         std::env::var_os(name)
             .map(PathBuf::from)

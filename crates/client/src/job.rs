@@ -7,12 +7,18 @@ use wire::job::{JobBody, JobSpec};
 use wire::job::{JobDemand, JobShape, WAIT_HINT};
 use wire::query::{DefinitionPlace, GetDefinition};
 use wire::record::JobRecord;
+use wire::view::JobView;
 use wire::{
     CancelJob, ChangeJob, ChunkRange, ErrorCode, FileAddress, FileId, FixedPart, JobId, Message,
     NodeId, NodeState, Record, Role, SubmitJob, ToClient, limit,
 };
 
-use crate::{ClientError, Connection};
+use crate::{ClientError, Connection, Staged};
+
+/// The layer with the files that earlier jobs have asked for.
+pub const HINTS_LAYER_PATH: &[u8] = b".zg/view/asked";
+/// The last layer, with the directories and the files that are not stored.
+pub const LISTING_LAYER_PATH: &[u8] = b".zg/view/listing";
 
 /// A job that has not been submitted.
 #[derive(Debug, Clone)]
@@ -63,6 +69,50 @@ impl JobDraft {
         self.spec.start.after.clear();
         self.spec.start.is_held = false;
         self.spec.start.begin_at = None;
+    }
+
+    /// Takes the parts of an earlier job's view that change without any change to the work.
+    fn keep_listings_of(&mut self, first: &JobDraft) {
+        let Some((view, earlier)) = self
+            .spec
+            .project
+            .view
+            .as_mut()
+            .zip(first.spec.project.view.as_ref())
+        else {
+            return;
+        };
+        *view = JobView {
+            folder: view.folder.take(),
+            subdirectory: std::mem::take(&mut view.subdirectory),
+            ..earlier.clone()
+        };
+
+        // These two are the last inputs, and the first of them may be missing.
+        for path in [LISTING_LAYER_PATH, HINTS_LAYER_PATH] {
+            if let Some(own) = self.spec.input_at(path) {
+                self.inputs.remove(own);
+                self.spec.inputs.files.remove(own);
+            }
+        }
+        for path in [HINTS_LAYER_PATH, LISTING_LAYER_PATH] {
+            if let Some(at) = first.spec.input_at(path) {
+                self.inputs.push(first.inputs[at]);
+                let input = first.spec.inputs.files[at].clone();
+                self.spec.inputs.files.push(input);
+            }
+        }
+    }
+
+    /// Lets the inputs that are the file `old` be another one.
+    pub fn replace_input(&mut self, old: FileId, new: Staged) {
+        let inputs = self.inputs.iter_mut().zip(&mut self.spec.inputs.files);
+        for (file, input) in inputs.filter(|(file, _)| **file == old) {
+            *file = new.file;
+            input.hash = new.hash;
+            input.file_length = new.length;
+            input.parts_length = new.parts_length;
+        }
     }
 
     /// The `submit_job` message.
@@ -137,15 +187,16 @@ impl Connection {
     }
 
     /// If a job with this draft's ID exists, copies its time-dependent settings into the draft: the
-    /// begin time, the jobs that it reuses and, with `is_singleton`, the dependencies. A repeated
-    /// request is then equal to the first.
+    /// begin time, the jobs that it reuses, the listings of its view and, with `is_singleton`, the
+    /// dependencies. A repeated request is then equal to the first.
     pub(crate) fn keep_first_times(
         &mut self,
         draft: &mut JobDraft,
         is_singleton: bool,
     ) -> Result<(), ClientError> {
         let has_begin = draft.spec.start.begin_at.is_some();
-        if !has_begin && !is_singleton && draft.spec.cache.is_none() {
+        let has_view = draft.spec.project.view.is_some();
+        if !has_begin && !is_singleton && !has_view && draft.spec.cache.is_none() {
             return Ok(());
         }
 
@@ -156,8 +207,10 @@ impl Connection {
             }) => {
                 return Ok(());
             }
-            record => self.as_submitted(&record?)?.spec,
+            record => self.as_submitted(&record?)?,
         };
+        draft.keep_listings_of(&first);
+        let first = first.spec;
 
         if let Some((cache, first)) = draft.spec.cache.as_mut().zip(first.cache)
             && !cache.is_chosen

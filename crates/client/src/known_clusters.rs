@@ -25,6 +25,11 @@ impl KnownClusters {
         })
     }
 
+    /// The directory with all of the user's settings.
+    pub fn directory(&self) -> &Path {
+        &self.home
+    }
+
     /// The path of the cluster with this name. It need not exist.
     pub fn path_of(&self, name: &str) -> PathBuf {
         self.home.join("clusters").join(name)

@@ -3,6 +3,7 @@
 use wire::allocator::{AllocatorPlan, AllocatorRecord};
 use wire::explanation::{Explanation, Obstacle, PausedWorker, RefusingWorker};
 use wire::record::{JobRecord, NodeRecord, StatusRecord};
+use wire::view::ALL_FILES;
 use wire::{
     ChunkState, DependencyKind, Duration, ExplainJob, FixedPart, JobId, JobState, NodeState,
     Record, Role, ToClient,
@@ -18,7 +19,7 @@ use crate::{ClientError, Connection};
 pub struct WaitReason {
     /// `dependency`, `copies`, `held`, `begin`, `fund`, `cap`, `max_fails`, `no_worker`,
     /// `resources`, `limit`, `pool`, `allocation`, `priority`, `reserved`, `paused`, `retry`,
-    /// `stopping` or `unknown`.
+    /// `stopping`, `question` or `unknown`.
     pub code: &'static str,
     pub text: String,
     /// The answer of the primary load balancer, if it was asked.
@@ -105,7 +106,7 @@ impl Connection {
     /// Returns why chunks of the job are waiting. `None` if all of them are running or have ended
     /// normally.
     pub fn wait_reason(&mut self, job: &JobRecord) -> Result<Option<WaitReason>, ClientError> {
-        if let Some(reason) = logged_reason(job) {
+        if let Some(reason) = self.question_reason(job)?.or_else(|| logged_reason(job)) {
             return Ok(Some(reason));
         }
         if job.state.is_terminal() || job.counts.waiting == job.blocked {
@@ -146,6 +147,33 @@ impl Connection {
             queue: Some(queue),
             ..reason
         }))
+    }
+
+    /// Returns a reason if chunks wait for a file of the job's view, and this account may see which.
+    fn question_reason(&mut self, job: &JobRecord) -> Result<Option<WaitReason>, ClientError> {
+        if job.open_questions == 0 || job.owner != self.own_account()? {
+            return Ok(None);
+        }
+        let open = self.view_news(job.job, u32::MAX)?.open;
+        let view = self.definition(job)?.spec.project.view;
+        let Some((oldest, view)) = open.iter().max_by_key(|it| it.age_ms).zip(view) else {
+            return Ok(None);
+        };
+
+        let computer = &view.origin.name;
+        let restart = format!(
+            "That computer must be on; if it was off, run there: zg wait {}",
+            job.number
+        );
+        let text = match &oldest.path[..] {
+            ALL_FILES => format!("chunks wait for the project from {computer}. {restart}"),
+            path => format!(
+                "chunks wait for {} from {computer}. {restart}. If the file needs your consent: {}",
+                wire::bytes_text(path),
+                view.allow_command(wire::job::as_path(path))
+            ),
+        };
+        Ok(Some(WaitReason::new("question", text)))
     }
 
     /// Returns a reason if an allocator can start workers for the job.
@@ -238,6 +266,12 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
             job.number
         );
         Some(WaitReason::new("stopping", text))
+    } else if job.open_questions > 0 {
+        let text = format!(
+            "chunks wait for files from its owner's computer. See: zg explain {}",
+            job.number
+        );
+        Some(WaitReason::new("question", text))
     } else if job.counts.waiting == 0 {
         None
     } else {

@@ -20,6 +20,7 @@ mod shell;
 mod spec;
 mod table;
 mod value;
+mod view;
 
 use std::collections::BTreeMap;
 
@@ -76,9 +77,13 @@ pub struct JobRequest {
     /// Value of $ZG_SUBMIT_DIR; zg sets it to its current directory
     #[arg(skip)]
     pub submit_dir: Option<Text>,
-    /// Paths at which the folder and the software appear; zg derives them from its options
+    /// The view, and the paths at which inputs appear; zg derives them from its options
     #[arg(skip)]
     pub places: Option<ProjectRequest>,
+    /// With cache and a table: the program does not use $ZG_CHUNK, so a row's results are reused
+    /// even if its number has changed. zg sets it unless the command or the project has that word
+    #[arg(skip)]
+    pub ignores_chunk_numbers: bool,
 
     /// Run one chunk for each number, e.g. 1-1000, 1-1000:2 or 1,3,5-8
     ///
@@ -86,17 +91,15 @@ pub struct JobRequest {
     /// numbers select its rows, which count from 1.
     #[arg(short, long, value_name = "LIST", allow_hyphen_values = true, help_heading = COMMON)]
     pub array: Option<Array>,
-    /// File or directory that each chunk finds in its working directory; can be repeated
+    /// File or directory to send with the job; can be repeated
     ///
-    /// SRC is a local path, the UUID of a stored file, or a quoted pattern such as '*.csv'. DST is
-    /// the path that the program uses [default: the name of SRC]; for a pattern, DST is the
-    /// directory in which the files appear. $ZG_INPUT_DIR contains the same files, read-only. With
-    /// executable:UUID, a stored file can be run.
+    /// Chunks see your project and your home anyway, and ask for the files that they use. An input
+    /// is stored at once and needs no permission. It keeps its path, or appears at DST in the
+    /// working directory. A job without a view finds it there by its name.
     ///
-    /// `--input .` makes this folder the working directory. That is the default if the command
-    /// names something in it, or if it has a Makefile, pyproject.toml or .zgignore. Its files then
-    /// keep their paths, even ignored ones. A path with a column, such as 'reads/{sample}.fq',
-    /// gives each chunk only its own file.
+    /// SRC is a local path, the UUID of a stored file, or a quoted pattern such as '*.csv'. For a
+    /// pattern, DST is the directory in which the files appear. With executable:UUID, a stored file
+    /// can be run. A path with a column, such as 'reads/{sample}.fq', names the file of each chunk.
     ///
     /// SRC may be a URL: s3://BUCKET/PREFIX, hdfs://HOST:PORT/PATH, or https:// for one file. Its
     /// objects are imported once, and again only when they have changed.
@@ -152,17 +155,15 @@ pub struct JobRequest {
     /// around them.
     #[arg(long, value_name = "SCRIPT", help_heading = COMMON)]
     pub shell: Option<Text>,
-    /// Send a venv, a conda environment or another prefix, and put its bin first in PATH; can be
+    /// Use an environment that another job has built, and put its bin first in PATH; can be
     /// repeated
     ///
-    /// It appears read-only at the path that it has here, and workers fetch only the files that are
-    /// read. An environment is sent by default if the program lies in it, or if it is active and
-    /// the folder is sent. job:JOB/DIR is an environment that another job has built.
-    #[arg(long, value_name = "DIR", help_heading = COMMAND)]
+    /// It appears read-only at the path at which it was built.
+    #[arg(long, value_name = "job:JOB/DIR", help_heading = COMMAND)]
     #[serde(deserialize_with = "value::list")]
     #[schemars(skip)]
     pub software: Vec<Text>,
-    /// Do not send this folder by default
+    /// Show the job only its inputs, and no view of your project and your home
     #[arg(long, help_heading = COMMAND)]
     #[schemars(skip)]
     pub no_input: bool,
@@ -174,8 +175,8 @@ pub struct JobRequest {
     pub replace: Option<Text>,
     /// Set an environment variable; without a value, copy it from this shell
     ///
-    /// 'PREFIX*' copies all variables that begin with PREFIX. Those that find software, such as
-    /// PATH, and the locale and the time zone are copied by default.
+    /// 'PREFIX*' copies all variables that begin with PREFIX. All are copied by default, except
+    /// those of this session or machine, such as SSH_* and TMPDIR, and those that look secret.
     #[arg(long, value_name = "NAME[=VALUE]", help_heading = COMMON)]
     #[serde(with = "value::variables")]
     #[schemars(with = "BTreeMap<String, Text>")]
@@ -195,7 +196,7 @@ pub struct JobRequest {
     ///
     /// They come from your last three jobs with --cache and the same name or command, or from JOB.
     /// With --cache=refresh, all chunks run again. The worker's own programs and the network are
-    /// not compared. With a table, $ZG_CHUNK is not set. `zg job explain` says why chunks ran.
+    /// not compared. `zg job explain` says why chunks ran.
     #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(help_heading = COMMAND)]
     pub cache: Option<CacheChoice>,

@@ -14,7 +14,7 @@ use wire::job::Input;
 use wire::record::RunLoad;
 use wire::record::{ChunkRecord, FileRecord, InputCounts, JobRecord, NodeRecord, StatusRecord};
 use wire::result::OutputEntry;
-use wire::tree::Tree;
+use wire::tree::{EntryState, Tree};
 use wire::usage::{BudgetRecord, MeteredUse, UsageRecord};
 use wire::{
     ArraySpec, EntryKind, Executor, FileAddress, FileId, Hash, JobState, NodeId, NodeState, Role,
@@ -305,12 +305,12 @@ pub fn tree_text<B: AsRef<[u8]>>(tree: &Tree<B>) -> String {
     let files = tree
         .entries()
         .iter()
-        .filter(|entry| entry.kind() == EntryKind::File)
-        .count();
+        .filter(|it| it.kind() == EntryKind::File && it.state() == EntryState::Present);
+    let count = files.clone().count();
     format!(
-        "{files} {}, {}",
-        if files == 1 { "file" } else { "files" },
-        size_text(tree.length())
+        "{count} {}, {}",
+        if count == 1 { "file" } else { "files" },
+        size_text(files.map(|file| file.length()).sum())
     )
 }
 

@@ -1,10 +1,6 @@
 //! The table of a job with all its stored factors, so that any row can be looked up.
 
-use wire::job::as_path;
-use wire::job::{
-    CHUNK_FILES_PATH, ChunkInput, ChunkValues, FactorRows, FilePlace, JobSpec, JobTable,
-    PlaceholderValues, TableFactor, TableRow,
-};
+use wire::job::{FactorRows, JobSpec, JobTable, TableFactor, TableRow};
 use wire::record::JobRecord;
 use wire::tree::Tree;
 use wire::{ErrorCode, FileAddress};
@@ -41,45 +37,6 @@ impl LoadedTable {
     }
 }
 
-/// The files that were sent for single chunks.
-#[derive(Debug)]
-pub struct SentChunkFiles {
-    pub spec: JobSpec,
-    pub table: LoadedTable,
-    pub tree: Tree<Vec<u8>>,
-}
-
-impl SentChunkFiles {
-    /// The local paths of the files and directories of the chunk with this index. Each comes with
-    /// the input that names it.
-    pub fn of_chunk(&self, index: u32) -> Result<Vec<(FilePlace, &ChunkInput)>, ClientError> {
-        let JobSpec {
-            array,
-            command,
-            project,
-            ..
-        } = &self.spec;
-        let chunk = array.number(index);
-        let placeholders = PlaceholderValues {
-            chunk,
-            ..PlaceholderValues::default()
-        };
-        let values = ChunkValues {
-            row: &self.table.row(chunk)?,
-            replace: command.replace.as_deref(),
-            placeholders,
-        };
-        let submit_dir = as_path(command.submit_dir.as_deref().unwrap_or(b"/"));
-        let place =
-            |input: &ChunkInput| project.locate(submit_dir, as_path(&values.argument(&input.path)));
-        Ok(project
-            .chunk_inputs
-            .iter()
-            .map(|input| (place(input), input))
-            .collect())
-    }
-}
-
 impl Connection {
     /// Reads the tree that is the input of a job at `path`, if there is one.
     pub fn input_tree(
@@ -95,18 +52,6 @@ impl Connection {
             draft.spec.inputs.files[position].file_length,
         )
         .map(Some)
-    }
-
-    /// `None` if the chunks of the job have no files of their own.
-    pub fn chunk_files(&mut self, draft: &JobDraft) -> Result<Option<SentChunkFiles>, ClientError> {
-        let Some(tree) = self.input_tree(draft, CHUNK_FILES_PATH)? else {
-            return Ok(None);
-        };
-        Ok(Some(SentChunkFiles {
-            spec: draft.spec.clone(),
-            table: self.load_table(draft)?,
-            tree,
-        }))
     }
 
     /// Reads the table of a job whose files are stored.

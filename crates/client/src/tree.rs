@@ -4,6 +4,8 @@
 //! sent, so large files are never held in memory. The tree itself is stored last, so a stored tree
 //! implies that all its files are stored.
 
+mod ignore_files;
+mod layer;
 mod pack;
 mod walk;
 
@@ -20,14 +22,16 @@ use wire::{FileAddress, FileId, Hash};
 use crate::batch::{Staged, Trust};
 use crate::file::whole;
 use crate::{ClientError, Connection, HashIndex, ReadError};
+pub use ignore_files::{GIT_IGNORE, IgnoreFiles, ZG_IGNORE};
 use pack::JoinedContent;
-pub use walk::{FileSet, GIT_IGNORE, LinkRule, WalkReport, WalkRules, ZG_IGNORE};
+pub use walk::{FileSet, LinkRule, WalkRules};
 
 /// Local files, as they were when they were read.
 #[derive(Debug)]
 pub struct LocalTree {
     /// Names the tree in errors.
     root: PathBuf,
+    set: FileSet,
     tree: Tree<Vec<u8>>,
     hash: Hash,
     contents: Vec<JoinedContent>,
@@ -38,16 +42,26 @@ pub struct LocalTree {
 impl LocalTree {
     /// Hashes the files of a set that `index` does not know. `root` is the directory that they come
     /// from.
-    pub fn read(root: &Path, set: &FileSet, index: &mut HashIndex) -> Result<Self, ClientError> {
-        let (bytes, contents) = pack::pack(set, index, node::Clock::new().wall())?;
+    pub fn read(root: &Path, mut set: FileSet, index: &mut HashIndex) -> Result<Self, ClientError> {
+        let (bytes, contents) = loop {
+            match pack::pack(&set, index, node::Clock::new().wall()) {
+                // Each file is copied at most once.
+                Err(_) if set.is_layer && set.copy_changed() => {}
+                packed => break packed?,
+            }
+        };
         index.save();
 
         let hash = hash_bytes(&bytes);
-        let tree = Tree::decode(bytes)
-            .map_err(|error| ClientError::not_storable(root, error.to_string()))?;
+        let tree = if set.is_layer {
+            Tree::decode_layer(bytes)
+        } else {
+            Tree::decode(bytes)
+        };
         Ok(Self {
             root: root.to_owned(),
-            tree,
+            set,
+            tree: tree.map_err(|error| ClientError::not_storable(root, error.to_string()))?,
             hash,
             contents,
             index: index.file().map(Path::to_owned),
@@ -80,8 +94,24 @@ impl LocalTree {
 
 impl Connection {
     /// Stores the files of a directory that are not stored yet. Returns false if the tree was
-    /// stored already.
-    pub fn put_tree(&mut self, tree: &LocalTree, trust: Trust) -> Result<bool, ClientError> {
+    /// stored already. A layer becomes another one if its files have changed since they were read.
+    pub fn put_tree(&mut self, tree: &mut LocalTree, trust: Trust) -> Result<bool, ClientError> {
+        loop {
+            match self.put_tree_once(tree, trust) {
+                Err(error) if !error.affects_all() && tree.set.is_layer => {
+                    if !tree.set.copy_changed() {
+                        return Err(error);
+                    }
+                }
+                stored => return stored,
+            }
+
+            let set = std::mem::take(&mut tree.set);
+            *tree = LocalTree::read(&tree.root, set, &mut HashIndex::at(tree.index.clone()))?;
+        }
+    }
+
+    fn put_tree_once(&mut self, tree: &LocalTree, trust: Trust) -> Result<bool, ClientError> {
         let staged = tree.staged();
         let parts: Vec<Staged> = tree
             .contents

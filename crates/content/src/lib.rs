@@ -18,6 +18,7 @@ mod serve;
 mod store;
 mod supply;
 mod tree;
+pub mod view;
 
 pub use beneath::{DirectoryEntry, DirectoryHandle};
 pub use compose::{ComposeTree, PlacedResult, compose_tree};

@@ -24,7 +24,7 @@ pub fn frames() -> Vec<Vec<u8>> {
         dispatch::worker_statuses(),
         dispatch::worker_inventories(),
         dispatch::leases(),
-        vec![dispatch::survey()],
+        vec![dispatch::survey(), dispatch::view_answer()],
         dispatch::balancer_messages(),
         master::master_messages(),
         query::queries(),

@@ -28,19 +28,14 @@ pub const CLUSTER_USER_HOME: &str = "/tmp";
 impl Credentials {
     /// Returns the contents of `/etc/passwd` and `/etc/group` with entries for this user and its
     /// group.
-    pub fn added_to(&self, [passwd, group]: [&str; 2], name: &str) -> [String; 2] {
+    pub fn added_to(&self, [passwd, group]: [&str; 2], name: &str, home: &str) -> [String; 2] {
         let Self {
             user, group: id, ..
         } = self;
         let has_group = group
             .lines()
             .any(|line| line.split(':').nth(2) == Some(&id.to_string()));
-        let passwd = with_entry(
-            passwd,
-            *user,
-            name,
-            &format!("{id}::{CLUSTER_USER_HOME}:/bin/sh"),
-        );
+        let passwd = with_entry(passwd, *user, name, &format!("{id}::{home}:/bin/sh"));
         [
             passwd,
             if has_group {

@@ -58,8 +58,11 @@ pub use group::TASKS_MAX;
 pub use group::{Group, Groups, own_memory_limit};
 pub use lease::{boot_time_us, is_slot_in_use};
 pub use link::{SlotEvent, SlotLink, WORKER_EXECUTABLE, WORKER_NAME};
-pub use pack::{OUTPUTS_MAX, PackManifest, PackOrder, PackScope, PackedFile, WorkingDirectory};
-pub use path::{SLOT, SLOT_DIRECTORIES};
+pub use pack::{
+    OUTPUTS_MAX, OuterArea, PackManifest, PackOrder, PackScope, PackedFile, ViewAreas,
+    WorkingDirectory,
+};
+pub use path::{SLOT, SLOT_DIRECTORIES, VIEW};
 pub use process_tree::{Ancestry, is_ending, origin_of};
 pub use protocol::{
     ENGINE_AWAY, NulByte, ShownDirectory, SlotCommand, SlotReport, SlotSettings, StartError,

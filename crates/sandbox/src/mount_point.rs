@@ -36,6 +36,36 @@ pub(crate) struct MountPoints {
     covers: Vec<OwnedFd>,
 }
 
+/// A directory can be mounted only on a directory, and a file only on a file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum PointKind {
+    Directory,
+    File,
+    /// Nothing is mounted on a link.
+    Link,
+}
+
+impl PointKind {
+    pub(crate) fn of(file: &OwnedFd) -> io::Result<Self> {
+        Ok(match FileType::from_raw_mode(fstat(file)?.st_mode) {
+            FileType::Directory => Self::Directory,
+            FileType::Symlink => Self::Link,
+            _ => Self::File,
+        })
+    }
+
+    fn make(self, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+        if self != Self::Directory {
+            let flags = OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+            return Ok(openat(parent, name, flags, Mode::empty()).map(drop)?);
+        }
+
+        let mode = Mode::from_raw_mode(0o755);
+        mkdirat(parent, name, mode)?;
+        Ok(chmodat(parent, name, mode, AtFlags::empty())?)
+    }
+}
+
 /// What a user finds under a name.
 enum Entrance {
     Open(OwnedFd),
@@ -45,11 +75,12 @@ enum Entrance {
 }
 
 impl MountPoints {
-    /// Returns the directory at `path` below `start`, and makes it if necessary.
+    /// Returns the mount point at `path` below `start`, and makes it if necessary.
     pub(crate) fn make(
         &mut self,
         start: &Path,
         path: &Path,
+        kind: PointKind,
         user: Option<&Credentials>,
     ) -> io::Result<OwnedFd> {
         if self.covers.is_empty() {
@@ -59,11 +90,18 @@ impl MountPoints {
         let mut names = path.iter().peekable();
         while let Some(name) = names.next() {
             let is_last = names.peek().is_none();
+            if is_last && kind == PointKind::File {
+                return match openat(&at, name, PLACE, Mode::empty()) {
+                    Ok(file) if PointKind::of(&file)? == kind => Ok(file),
+                    Ok(_) | Err(_) => self.add(&at, name, kind, user, false),
+                };
+            }
+
             at = match enter(&at, name, user)? {
                 Entrance::Open(directory) => directory,
                 Entrance::Closed(directory) if is_last => directory,
                 Entrance::Closed(directory) => self.cover(&directory, "755", |_| Ok(()))?,
-                Entrance::Other => self.add_directory(&at, name, user, !is_last)?,
+                Entrance::Other => self.add(&at, name, PointKind::Directory, user, !is_last)?,
             };
         }
         Ok(at)
@@ -80,12 +118,13 @@ impl MountPoints {
             .retain(|cover| std::mem::take(&mut is_root) || is_mounted(cover));
     }
 
-    /// Makes `name` a directory. With `keeps_target`, it shows what a link with this name has led
+    /// Makes `name` a mount point. With `keeps_target`, it shows what a link with this name has led
     /// to.
-    fn add_directory(
+    fn add(
         &mut self,
         parent: &OwnedFd,
         name: &OsStr,
+        kind: PointKind,
         user: Option<&Credentials>,
         keeps_target: bool,
     ) -> io::Result<OwnedFd> {
@@ -117,12 +156,12 @@ impl MountPoints {
                     UnmountFlags::DETACH | UnmountFlags::NOFOLLOW,
                 );
                 let _ = unlinkat(parent, name, AtFlags::empty());
-                let made = make_directory(parent, name);
+                let made = kind.make(parent, name);
                 set_writable(cover, false)?;
                 made?;
                 parent.try_clone()?
             }
-            None => self.cover_keeping_entries(parent, name, user)?,
+            None => self.cover_keeping_entries(parent, name, kind, user)?,
         };
 
         let directory = openat(&parent, name, PLACE, Mode::empty())?;
@@ -131,12 +170,13 @@ impl MountPoints {
         })
     }
 
-    /// Covers a directory with one that has the same entries, except that `name` is an empty
-    /// directory.
+    /// Covers a directory with one that has the same entries, except that `name` is a new mount
+    /// point.
     fn cover_keeping_entries(
         &mut self,
         directory: &OwnedFd,
         name: &OsStr,
+        kind: PointKind,
         user: Option<&Credentials>,
     ) -> io::Result<OwnedFd> {
         let open = || {
@@ -169,7 +209,7 @@ impl MountPoints {
                     let _ = show_entry(directory, other, cover, user);
                 }
             }
-            make_directory(cover, name)
+            kind.make(cover, name)
         })
     }
 
@@ -227,38 +267,36 @@ fn show_entry(
         FileType::Symlink => {
             return Ok(symlinkat(readlinkat(&entry, "", Vec::new())?, cover, name)?);
         }
-        FileType::Directory => make_directory(cover, name)?,
-        _ => drop(openat(
-            cover,
-            name,
-            OFlags::CREATE | OFlags::CLOEXEC,
-            Mode::empty(),
-        )?),
+        FileType::Directory => PointKind::Directory.make(cover, name)?,
+        _ => PointKind::File.make(cover, name)?,
     }
     bind(&entry, &openat(cover, name, PLACE, Mode::empty())?).map(drop)
 }
 
-fn make_directory(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
-    let mode = Mode::from_raw_mode(0o755);
-    mkdirat(parent, name, mode)?;
-    Ok(chmodat(parent, name, mode, AtFlags::empty())?)
-}
-
-/// Returns the directory at `path` below the private `/tmp`, and makes it as the job's user.
-pub(crate) fn make_in_tmp(
-    tmp: &OwnedFd,
+/// Returns the mount point at `path` below a directory of the run, such as its `/tmp`, and makes it
+/// as the job's user.
+pub(crate) fn make_in_own(
+    own: &OwnedFd,
     path: &Path,
+    kind: PointKind,
     user: Option<&Credentials>,
 ) -> io::Result<OwnedFd> {
     let _acting = AsUser::of(user)?;
-    let mut at = tmp.try_clone()?;
-    for name in path {
-        match mkdirat(&at, name, Mode::from_raw_mode(0o755)) {
-            // A directory in a read-only mount may exist already.
-            Ok(()) | Err(Errno::EXIST | Errno::ROFS) => {
-                at = openat(&at, name, PLACE | OFlags::DIRECTORY, Mode::empty())?
-            }
-            Err(errno) => return Err(errno.into()),
+
+    let mut at = own.try_clone()?;
+    let mut names = path.iter().peekable();
+    while let Some(name) = names.next() {
+        let kind = match names.peek() {
+            Some(_) => PointKind::Directory,
+            None => kind,
+        };
+        if openat(&at, name, PLACE, Mode::empty()).is_err() {
+            kind.make(&at, name)?;
+        }
+
+        at = openat(&at, name, PLACE, Mode::empty())?;
+        if PointKind::of(&at)? != kind {
+            return Err(Errno::NOTDIR.into());
         }
     }
     Ok(at)
@@ -296,4 +334,11 @@ pub(crate) fn set_writable(mount: &OwnedFd, is_writable: bool) -> io::Result<()>
         MountFlags::BIND | PRIVATE | access,
         c"",
     )?)
+}
+
+/// True if both descriptors refer to one file.
+pub(crate) fn is_same(one: &OwnedFd, other: &OwnedFd) -> io::Result<bool> {
+    let one = fstat(one)?;
+    let other = fstat(other)?;
+    Ok((one.st_dev, one.st_ino) == (other.st_dev, other.st_ino))
 }

@@ -59,8 +59,8 @@ impl Overlay {
     }
 }
 
-/// Unmounts the overlay at `StartProgram::view`, if there is one.
-pub fn remove_view(view: &Path) {
+/// Unmounts the overlay at `StartProgram::machine_overlay`, if there is one.
+pub fn remove_overlay(view: &Path) {
     while unmount(view, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_ok() {}
 }
 

@@ -11,6 +11,8 @@ mod find;
 mod leftover;
 mod manifest;
 mod unchanged;
+mod view;
+mod written;
 
 use std::ffi::CString;
 use std::fs::File;
@@ -28,6 +30,7 @@ use crate::group::GroupExit;
 use crate::relocation::Relocation;
 use crate::shared_inputs::SharedInputs;
 pub use manifest::{OUTPUTS_MAX, PackManifest, PackedFile};
+pub use view::{OuterArea, ViewAreas};
 
 /// Asks the packer to stop reading and to name the rest as left out. It is not SIGTERM, which a
 /// batch system sends to all processes at once.
@@ -88,7 +91,7 @@ pub struct PackOrder {
     /// The pack stops growing if its disk has fewer free bytes.
     #[bilrost(9)]
     pub free_bytes_min: u64,
-    /// The inputs of the working directory, as a path on the machine.
+    /// The inputs that `/zg` began with, as a path on the machine.
     #[bilrost(tag(12), encoding(CText))]
     pub inputs: Option<CString>,
     /// The other paths at which the program saw `/zg/work`.
@@ -100,15 +103,18 @@ pub struct PackOrder {
     /// The modification time that they got, in nanoseconds since 1970.
     #[bilrost(15)]
     pub objects_time_ns: u64,
-    /// See `StartProgram::view`.
+    /// See `StartProgram::machine_overlay`.
     #[bilrost(tag(16), encoding(CText))]
-    pub view: Option<CString>,
+    pub machine_overlay: Option<CString>,
     /// The run fails if one of these has changed.
     #[bilrost(17)]
     pub shared_inputs: Vec<SharedInputs>,
     /// Set if the program saw its folder at another path.
     #[bilrost(18)]
     pub relocation: Option<Relocation>,
+    /// Set if the job has a view.
+    #[bilrost(19)]
+    pub view: Option<ViewAreas>,
 }
 
 /// What the slot process opens for the packer. No program can change any of these paths.
@@ -120,8 +126,8 @@ pub(crate) struct PackFiles {
     pub(crate) container: Option<OwnedFd>,
     /// See `PackOrder::inputs`.
     pub(crate) inputs: Option<OwnedFd>,
-    /// See `StartProgram::view`.
-    pub(crate) view: Option<OwnedFd>,
+    /// See `StartProgram::machine_overlay`.
+    pub(crate) machine_overlay: Option<OwnedFd>,
     /// The stamps of the copies, if the run has some.
     pub(crate) stamps: Option<File>,
     /// True if this process sees the files as the program did.
@@ -142,7 +148,7 @@ pub(crate) fn start(
         }
 
         let mut needed = vec![files.pack.as_raw_fd(), files.slot.as_raw_fd()];
-        for file in [&files.container, &files.inputs, &files.view] {
+        for file in [&files.container, &files.inputs, &files.machine_overlay] {
             needed.extend(file.as_ref().map(AsRawFd::as_raw_fd));
         }
         needed.extend(files.stamps.as_ref().map(AsRawFd::as_raw_fd));

@@ -65,3 +65,6 @@ pub(crate) fn failed(what: &str, path: impl Display, error: Errno) -> io::Error 
         format!("cannot {what} {path}: {}", io::Error::from(error)),
     )
 }
+
+/// The directory below `/zg` that has the view of a job, with the user's absolute paths below it.
+pub const VIEW: &str = "view";

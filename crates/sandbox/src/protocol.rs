@@ -164,20 +164,33 @@ pub struct StartProgram {
     pub copy: Option<CopyOrder>,
     /// Without a sandbox: the directory of the machine at which the overlay is mounted.
     #[bilrost(tag(32), encoding(CText))]
-    pub view: Option<CString>,
+    pub machine_overlay: Option<CString>,
+    /// The directory below `inputs` that the program sees as `/zg/in`; `None` = `work`.
+    #[bilrost(tag(33), encoding(CText))]
+    pub work_inputs: Option<CString>,
+    /// The home directory in the entry of a user who exists only in the cluster.
+    #[bilrost(tag(34), encoding(CText))]
+    pub home: Option<CString>,
+    /// A directory below `/zg` that is made as the run's user before anything is shown, as a path
+    /// that the program sees.
+    #[bilrost(tag(35), encoding(CText))]
+    pub private_home: Option<CString>,
 }
 
-/// A directory that programs see at an absolute path.
+/// A directory or file that programs see at an absolute path.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct ShownDirectory {
     /// The directory of inputs that contains `source`, which is then read-only. No link is followed
-    /// below it. `None` = `source` is a path in the sandbox.
+    /// below it. `None` = `source` is a real path in the sandbox, or with `is_shared` any path of
+    /// the machine.
     #[bilrost(tag(1), encoding(CText))]
     pub files: Option<CString>,
     #[bilrost(tag(2), encoding(CText))]
     pub source: CString,
     #[bilrost(tag(3), encoding(CText))]
     pub at: CString,
+    #[bilrost(4)]
+    pub is_shared: bool,
 }
 
 /// A command from the worker to a slot process.
@@ -404,6 +417,7 @@ mod tests {
                 files: None,
                 source: string(b"/zg/work"),
                 at: string(b"/home/ann"),
+                is_shared: true,
             }],
             arguments: vec![string(b"echo"), string(b""), string(b"a b\nc\xff")],
             variables: vec![string(b"PATH=/bin")],
@@ -439,7 +453,10 @@ mod tests {
                 relocation: None,
                 renewed: vec![string(b"data/a")],
             }),
-            view: Some(string(b"/w/view/0")),
+            machine_overlay: Some(string(b"/w/view/0")),
+            work_inputs: Some(string(b"view/home/ann/p")),
+            home: Some(string(b"/home/ann")),
+            private_home: Some(string(b"/zg/view/home/ann")),
         }
     }
 
@@ -477,6 +494,7 @@ mod tests {
                 patterns: vec![string(b"*.txt")],
                 has_copies: true,
                 relocation: None,
+                machine_overlay: None,
                 view: None,
                 shared_inputs: Vec::new(),
                 objects: vec![string(b"raw/a.csv")],

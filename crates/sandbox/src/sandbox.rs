@@ -18,8 +18,8 @@
 //! the overlay stays mounted for the next run of the same job, unless something was written.
 //! Where overlays do not work, `/zg/work` has copies of the inputs instead (`copier.rs`).
 //!
-//! A job may also show its working directory and its software at the paths that they have on its
-//! user's machine (`mount_point.rs`). None of these is a directory from which this process reads
+//! The view of a job is in the same overlay, below `/zg/view`. Its parts are shown at the paths that
+//! they have on its user's machine (`sandbox/shown.rs`). None of these is a directory from which this process reads
 //! anything (`wire::job::can_be_covered`).
 //!
 //! The sandbox for jobs of other accounts shows much less of the machine (`foreign.rs`), and its
@@ -30,8 +30,8 @@
 //! uncover `/.host`.
 
 mod machine;
+mod shown;
 
-use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, OsStr};
 use std::fs;
 use std::io;
@@ -53,12 +53,12 @@ use wire::SandboxLevel;
 use wire::job::as_path;
 
 use crate::copier::CopyFiles;
-use crate::credentials::{AsUser, CLUSTER_USER_NAME, Credentials};
+use crate::credentials::{AsUser, CLUSTER_USER_HOME, CLUSTER_USER_NAME, Credentials};
 use crate::directory_state::{DirState, Snapshot, directory_state};
 use crate::input::InputDirectory;
 use crate::ipc::{QueueDirectory, has_ipc_objects};
 use crate::mount_point::{self, MountPoints};
-use crate::overlay::{Overlay, remove_view};
+use crate::overlay::{Overlay, remove_overlay};
 use crate::pack::{PackFiles, PackOrder, WorkingDirectory};
 use crate::path::{PRIVATE, SLOT, descriptor_path, failed, is_directory, open_path};
 use crate::protocol::{ShownDirectory, SlotSettings, StartProgram};
@@ -121,19 +121,19 @@ pub(crate) struct Sandbox {
     /// The file that sets the last process id, and the number of ids. `None` if the kernel has no
     /// such file.
     pids: Option<(fs::File, u32)>,
-    /// Device and inode of the files that cover `USER_FILES`.
-    user_files: Option<[(u64, u64); 2]>,
+    /// Device and inode of the files that cover `USER_FILES`, and the user's home in them.
+    user_files: Option<([(u64, u64); 2], String)>,
     /// Those of `MEMORY_DIRECTORIES` that the machine has.
     memory_directories: Vec<PathBuf>,
     /// Snapshot of them when they were last empty.
     memory_state: Option<Snapshot>,
-    view: SandboxMounts,
-    /// The root directories of the mounts for `view`, in the order in which they were mounted. A
+    mounts: SandboxMounts,
+    /// The root directories of `mounts`, in the order in which they were mounted. A
     /// path would not do: a program could make it lead to another mount.
     mounted: Vec<OwnedFd>,
     points: MountPoints,
-    /// See `StartProgram::view`.
-    machine_view: Option<PathBuf>,
+    /// See `StartProgram::machine_overlay`.
+    machine_overlay: Option<PathBuf>,
     /// Set if its programs belong to another account than the worker.
     pub(crate) wall: Option<Wall>,
 }
@@ -142,6 +142,8 @@ pub(crate) struct Sandbox {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct SandboxMounts {
     inputs: Option<CString>,
+    work_inputs: Option<CString>,
+    private_home: Option<CString>,
     has_copies: bool,
     program: Option<CString>,
     previous: Option<CString>,
@@ -177,10 +179,10 @@ impl Sandbox {
                 .filter(|path| is_directory(path))
                 .collect(),
             memory_state: None,
-            view: SandboxMounts::default(),
+            mounts: SandboxMounts::default(),
             mounted: Vec::new(),
             points: MountPoints::default(),
-            machine_view: None,
+            machine_overlay: None,
             wall: None,
         };
         if *level == SandboxLevel::None {
@@ -257,13 +259,13 @@ impl Sandbox {
             .inputs
             .as_ref()
             .and_then(|inputs| open_path(as_path(self.host_path(inputs).to_bytes())).ok());
-        let view = order.view.as_ref();
-        let view = view.and_then(|view| open_path(as_path(view.to_bytes())).ok());
+        let overlay = order.machine_overlay.as_ref();
+        let overlay = overlay.and_then(|path| open_path(as_path(path.to_bytes())).ok());
         let has_copies = order.has_copies && order.directory == WorkingDirectory::Slot;
         let stamps = has_copies.then(|| self.open_stamps()).transpose()?;
 
         Ok(PackFiles {
-            view,
+            machine_overlay: overlay,
             stamps,
             pack,
             slot,
@@ -288,19 +290,20 @@ impl Sandbox {
 
     /// Covers the user database with a copy that has this user. The kernel removes such a mount
     /// whenever the machine's file is replaced, so each run checks for it.
-    fn add_user(&mut self, user: &Credentials) -> io::Result<()> {
+    fn add_user(&mut self, user: &Credentials, home: &str) -> io::Result<()> {
         let identify = || {
             USER_FILES
                 .map(|path| fs::metadata(path).map_or((0, 0), |file| (file.dev(), file.ino())))
         };
-        if self.user_files == Some(identify()) {
+        if self.user_files == Some((identify(), home.to_owned())) {
             return Ok(());
         }
 
         let [passwd, group] = USER_FILES.map(|path| fs::read_to_string(path).unwrap_or_default());
-        for (path, content) in USER_FILES
-            .iter()
-            .zip(user.added_to([&passwd, &group], CLUSTER_USER_NAME))
+        for (path, content) in
+            USER_FILES
+                .iter()
+                .zip(user.added_to([&passwd, &group], CLUSTER_USER_NAME, home))
         {
             let copy = self.on_host(
                 &self
@@ -314,31 +317,38 @@ impl Sandbox {
             let _ = mount_bind_recursive(&copy, *path);
         }
 
-        self.user_files = Some(identify());
+        self.user_files = Some((identify(), home.to_owned()));
         Ok(())
     }
 
     /// Creates the mounts for a run. Reuses those of the previous run if they are the same.
     pub(crate) fn prepare(&mut self, start: &StartProgram) -> io::Result<()> {
         if self.host.is_none() {
-            if let Some((inputs, view)) = start.inputs.as_ref().zip(start.view.as_ref()) {
-                let view = as_path(view.to_bytes());
+            if let Some((inputs, at)) = start.inputs.as_ref().zip(start.machine_overlay.as_ref()) {
+                let at = as_path(at.to_bytes());
                 // An earlier start of this run may have failed.
-                remove_view(view);
-                self.mount_overlay(inputs, view)?;
-                self.machine_view = Some(view.to_owned());
+                remove_overlay(at);
+                self.mount_overlay(inputs, at)?;
+                self.machine_overlay = Some(at.to_owned());
+            }
+            if let Some(home) = &start.private_home {
+                fs::create_dir_all(as_path(home.to_bytes()))?;
             }
             return Ok(());
         }
 
         self.shuffle_pids();
         if let Some(user) = start.user.as_ref().filter(|user| user.is_of_cluster) {
-            self.add_user(user)?;
+            let home = start.home.as_ref().and_then(|home| home.to_str().ok());
+            let home = home.filter(|home| !home.contains([':', '\n']));
+            self.add_user(user, home.unwrap_or(CLUSTER_USER_HOME))?;
         }
 
         let directory = Path::new(OsStr::from_bytes(start.directory.to_bytes()));
-        let view = SandboxMounts {
+        let mounts = SandboxMounts {
             inputs: start.inputs.clone(),
+            work_inputs: start.work_inputs.clone(),
+            private_home: start.private_home.clone(),
             has_copies: start.copy.is_some(),
             program: start.program_directory.clone(),
             previous: start.previous.clone(),
@@ -353,34 +363,39 @@ impl Sandbox {
         };
 
         // The machine may have lost a mount point, and with it the mount.
-        if self.view != view || !self.has_all_mounts() || !self.are_devices_denied() {
+        if self.mounts != mounts || !self.has_all_mounts() || !self.are_devices_denied() {
             self.hide()?;
-            self.show(&view, start.user.as_ref())?;
-            self.view = view;
+            self.show(&mounts, start.user.as_ref())?;
+            self.mounts = mounts;
         }
 
-        let is_of_machine = !directory.starts_with(SLOT)
-            && !start.shown.iter().any(|shown| shown.at == start.directory);
+        let mut shown = start.shown.iter().map(|shown| as_path(shown.at.to_bytes()));
+        let is_of_machine =
+            !directory.starts_with(SLOT) && !shown.any(|at| directory.starts_with(at));
         if !start.host_tmp
             && is_of_machine
             && self.show_below_tmp(directory, start.user.as_ref())?
         {
             // The worker deletes the mount point after each run, so the next one starts afresh.
-            self.view.changes = u64::MAX;
+            self.mounts.changes = u64::MAX;
         }
         Ok(())
     }
 
-    fn show(&mut self, view: &SandboxMounts, user: Option<&Credentials>) -> io::Result<()> {
-        for device in &view.denied_devices {
+    fn show(&mut self, mounts: &SandboxMounts, user: Option<&Credentials>) -> io::Result<()> {
+        for device in &mounts.denied_devices {
             self.deny_device(as_path(device.to_bytes()))?;
         }
-        if let Some(inputs) = &view.inputs {
-            if !view.has_copies {
+        if let Some(inputs) = &mounts.inputs {
+            if !mounts.has_copies {
                 self.mount_overlay(inputs, Path::new(SLOT))?;
                 self.mounted.push(open_path(Path::new(SLOT))?);
             }
-            self.bind(&with_suffix(inputs, b"/work"), "/zg/in".into())?;
+            let work = mounts.work_inputs.as_deref().unwrap_or(c"work");
+            let work = InputDirectory::open(&self.host_path(inputs))?
+                .open_below(work, OFlags::PATH | OFlags::DIRECTORY)?;
+            let point = open_path(Path::new("/zg/in"))?;
+            self.mounted.push(mount_point::bind(&work, &point)?);
             if !statvfs("/zg/in")?
                 .f_flag
                 .contains(StatVfsMountFlags::RDONLY)
@@ -394,7 +409,7 @@ impl Sandbox {
             }
         }
 
-        if let Some(previous) = &view.previous {
+        if let Some(previous) = &mounts.previous {
             self.bind(previous, "/zg/prev".into())?;
             mount_remount(
                 "/zg/prev",
@@ -402,22 +417,14 @@ impl Sandbox {
                 c"",
             )?;
         }
-        if let Some(program) = &view.program {
+        if let Some(program) = &mounts.program {
             self.bind(program, "/zg/bin".into())?;
         }
-        if view.host_tmp {
+        if mounts.host_tmp {
             self.show_below_tmp(Path::new("/tmp"), user)?;
         }
 
-        let mut tmps = BTreeMap::new();
-        for shown in &view.shown {
-            let at = shown.at.to_string_lossy();
-            let shown = self.show_directory(shown, view.host_tmp, &mut tmps, user);
-            shown.map_err(|error| {
-                io::Error::new(error.kind(), format!("cannot mount {at}: {error}"))
-            })?;
-        }
-        Ok(())
+        self.show_all(mounts, user)
     }
 
     /// Mounts a device file onto itself without access to devices, so that opening it fails.
@@ -452,73 +459,12 @@ impl Sandbox {
             Ok(mount) => mount.f_flag.contains(StatVfsMountFlags::NODEV),
             Err(_) => true,
         };
-        self.view.denied_devices.iter().all(is_denied)
-    }
-
-    /// Mounts a directory of the job. `tmps` has those of `TMP_DIRECTORIES` that are mounted so
-    /// far.
-    fn show_directory(
-        &mut self,
-        shown: &ShownDirectory,
-        host_tmp: bool,
-        tmps: &mut BTreeMap<&str, OwnedFd>,
-        user: Option<&Credentials>,
-    ) -> io::Result<()> {
-        let source = match &shown.files {
-            Some(files) => InputDirectory::open(&self.host_path(files))?
-                .open_below(&shown.source, OFlags::PATH | OFlags::DIRECTORY)?,
-            None => open_path(as_path(shown.source.to_bytes()))?,
-        };
-
-        let at = as_path(shown.at.to_bytes());
-        let root = Path::new("/");
-        let point = match TMP_DIRECTORIES
-            .into_iter()
-            .find_map(|tmp| Some((tmp, at.strip_prefix(tmp).ok()?)))
-        {
-            None => {
-                self.points
-                    .make(root, at.strip_prefix(root).map_err(io::Error::other)?, user)?
-            }
-            Some((tmp, below)) => {
-                if !tmps.contains_key(tmp) {
-                    // Through the link, a program would find another path than its own with
-                    // `getcwd`.
-                    let point = self.points.make(root, Path::new(&tmp[1..]), user)?;
-                    let mount = mount_point::bind(&open_path(Path::new("/zg/tmp"))?, &point)?;
-                    self.mounted.push(mount.try_clone()?);
-                    tmps.insert(tmp, mount);
-                }
-
-                let first = below
-                    .iter()
-                    .next()
-                    .map(|name| Path::new(tmp).join(name))
-                    .unwrap_or_default();
-                if !host_tmp {
-                    mount_point::make_in_tmp(&tmps[tmp], below, user)?
-                } else if is_directory(&first) {
-                    self.points.make(Path::new(tmp), below, user)?
-                } else {
-                    return Err(io::Error::other(format!(
-                        "with --host-tmp, {} must exist",
-                        first.display()
-                    )));
-                }
-            }
-        };
-
-        let mount = mount_point::bind(&source, &point)?;
-        self.mounted.push(mount.try_clone()?);
-        if shown.files.is_some() && !fstatvfs(&mount)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
-            mount_point::set_writable(&mount, false)?;
-        }
-        Ok(())
+        self.mounts.denied_devices.iter().all(is_denied)
     }
 
     /// True if the directories of the job are still at their paths.
     fn has_all_mounts(&self) -> bool {
-        if self.view.shown.is_empty() {
+        if self.mounts.shown.is_empty() {
             return true;
         }
         let paths: Vec<PathBuf> = self
@@ -526,7 +472,7 @@ impl Sandbox {
             .iter()
             .filter_map(|it| fs::read_link(descriptor_path(it)).ok())
             .collect();
-        self.view.shown.iter().all(|shown| {
+        self.mounts.shown.iter().all(|shown| {
             paths
                 .iter()
                 .any(|path| path == as_path(shown.at.to_bytes()))
@@ -579,11 +525,11 @@ impl Sandbox {
         Ok(true)
     }
 
-    /// Removes all mounts of the current view.
+    /// Removes all mounts of the last run.
     fn hide(&mut self) -> io::Result<()> {
-        // This value matches no real view: if a mount fails, the next run must not reuse the
+        // This value matches no real run: if a mount fails, the next run must not reuse the
         // incomplete mounts.
-        self.view = SandboxMounts {
+        self.mounts = SandboxMounts {
             changes: u64::MAX,
             ..SandboxMounts::default()
         };
@@ -647,8 +593,8 @@ impl Sandbox {
 
     /// Removes the overlay that a run without a sandbox has left on the machine.
     pub(crate) fn close(&mut self) {
-        if let Some(view) = self.machine_view.take() {
-            remove_view(&view);
+        if let Some(at) = self.machine_overlay.take() {
+            remove_overlay(&at);
         }
     }
 

@@ -5,6 +5,7 @@ mod answer;
 mod guests;
 pub mod ledger_client;
 mod plan;
+mod questions;
 pub mod tenants;
 mod watcher;
 mod workload;
@@ -152,6 +153,7 @@ pub struct Client {
     watchers: BTreeMap<JobId, Watcher>,
     pub ledger_client: LedgerClient,
     guests: Guests,
+    answering: questions::Answering,
     /// The requests that create accounts and set limits. They are sent one after the other.
     setup: VecDeque<AccessChange>,
     /// True once it has begun to create the accounts of `tenants`.
@@ -191,6 +193,7 @@ impl Client {
             watchers: BTreeMap::new(),
             ledger_client,
             guests: Guests::new(host),
+            answering: questions::Answering::default(),
             setup: VecDeque::new(),
             has_tenants: false,
             files: Vec::new(),
@@ -238,7 +241,8 @@ impl Client {
         self.open.is_empty() && self.uploads.is_empty() && self.watchers.is_empty()
     }
 
-    pub fn submit(&mut self, plan: JobPlan, context: &mut TurnContext<'_>) -> JobId {
+    pub fn submit(&mut self, mut plan: JobPlan, context: &mut TurnContext<'_>) -> JobId {
+        self.add_view(&mut plan);
         let job = job_id(context);
         let frame = plan.frame(self.node, job, self.next_request());
         let key = tenants::key_of(plan.owner);
@@ -471,6 +475,7 @@ impl Client {
             self.continue_workload(workload, context);
         }
         self.repeat_requests(context);
+        self.look_for_questions(context);
         self.continue_transfers(context);
     }
 
@@ -562,6 +567,7 @@ impl Client {
             .into_iter()
             .chain(open)
             .chain(watchers)
+            .chain(self.answering.next_at)
             .chain(self.uploads.iter().filter_map(SimUpload::next_deadline))
             .min()
     }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::{BootNonce, Duration, Instant, JobId, NodeId};
+use wire::{BootNonce, Duration, FileId, Instant, JobId, NodeId};
 
 use crate::network::Host;
 use crate::random::Random;
@@ -27,6 +27,8 @@ pub struct Behaviour {
     pub output_per_mille: u64,
     /// Each run crashes the worker's machine.
     pub is_poison: bool,
+    /// Each chunk needs up to this many answers about the job's view before it does its work.
+    pub answers_max: u64,
 }
 
 impl Default for Behaviour {
@@ -39,6 +41,7 @@ impl Default for Behaviour {
             fail_attempt_max: 0,
             output_per_mille: 0,
             is_poison: false,
+            answers_max: 0,
         }
     }
 }
@@ -63,6 +66,7 @@ impl Behaviour {
             self.fail_attempt_max,
             self.output_per_mille,
             u64::from(self.is_poison),
+            self.answers_max,
         ];
         std::iter::once(b"sim".to_vec())
             .chain(numbers.iter().map(|n| n.to_string().into_bytes()))
@@ -86,6 +90,7 @@ impl Behaviour {
             fail_attempt_max,
             output_per_mille,
             is_poison,
+            answers_max,
         ] = numbers[..]
         else {
             return None;
@@ -99,8 +104,14 @@ impl Behaviour {
             fail_attempt_max,
             output_per_mille,
             is_poison,
+            answers_max,
         };
         (name == b"sim").then_some(behaviour)
+    }
+
+    /// The number of answers that this chunk needs.
+    pub fn answers_of(&self, chunk: u32) -> usize {
+        (u64::from(chunk + 1) % (self.answers_max + 1)) as usize
     }
 
     pub fn duration(&self, chunk: u32, random: &mut Random) -> Duration {
@@ -147,9 +158,23 @@ pub struct RunJournal {
     by_chunk: BTreeMap<(JobId, u32), Vec<RunNumber>>,
     /// The runs on shared paths that have not ended, each with the time from which it is frozen.
     pub leases: BTreeMap<RunNumber, Instant>,
+    /// The longest list of answers about each job's view that a worker has seen.
+    pub answers: BTreeMap<JobId, Vec<FileId>>,
 }
 
 impl RunJournal {
+    /// Checks that all workers see the same answers.
+    pub fn see_answers(&mut self, job: JobId, seen: &[FileId]) {
+        let known = self.answers.entry(job).or_default();
+        assert!(
+            known.starts_with(seen) || seen.starts_with(known),
+            "workers have got different answers about job {job}: {known:?} and {seen:?}"
+        );
+        if seen.len() > known.len() {
+            *known = seen.to_vec();
+        }
+    }
+
     pub fn start(&mut self, run: RunEntry) -> RunNumber {
         let number = RunNumber(self.runs.len());
         for job in BTreeSet::from([run.job, run.shown_job]) {

@@ -8,6 +8,7 @@ mod durability;
 mod leases;
 mod masters;
 mod needless_reruns;
+mod questions;
 mod recovery;
 mod restores;
 mod results;

@@ -16,7 +16,7 @@ use client::escape::quoted;
 use client::report::Failure;
 use client::request::{TableSource, Text};
 use client::{JobDraft, JobRequest};
-use wire::job::{Project, as_path, can_be_covered};
+use wire::job::{Project, as_path};
 
 use crate::pattern;
 
@@ -211,11 +211,7 @@ pub fn not_found_reason(draft: &JobDraft) -> String {
     };
 
     let path = spec.project.program.as_deref().map_or(word, as_path);
-    let is_mounted = spec
-        .project
-        .mounts
-        .iter()
-        .any(|mount| path.starts_with(mount.path()));
+    let is_mounted = is_sent(&spec.project, path);
     let is_in_folder =
         path.is_relative() && path.components().count() > 1 && spec.host.cwd.is_none();
     if !draft.program.is_empty()
@@ -251,42 +247,26 @@ pub fn not_found_reason(draft: &JobDraft) -> String {
     else {
         return reason;
     };
-    match prefix_of(&local).filter(|_| spec.inputs.image.is_none()) {
-        Some(prefix) => format!("{reason}. To send it: --software {}", quoted(prefix)),
-        None => {
-            let program = Path::new(".").join(local.file_name().unwrap_or_default());
-            format!(
-                "{reason}. To send this machine's copy: --input {} -- {}",
-                quoted(&local),
-                quoted(program)
-            )
-        }
-    }
+    let program = Path::new(".").join(local.file_name().unwrap_or_default());
+    format!(
+        "{reason}. To send this machine's copy: --input {} -- {}",
+        quoted(&local),
+        quoted(program)
+    )
 }
 
-/// The directory that `--software` needs for a program, if it can be sent. pyenv's programs are in
-/// `shims`.
-pub fn prefix_of(program: &Path) -> Option<&Path> {
-    let directory = program.parent()?;
-    let above = directory
-        .parent()
-        .filter(|_| directory.ends_with("bin") || directory.ends_with("shims"));
-    Some(above.unwrap_or(directory)).filter(|prefix| can_be_covered(prefix))
+/// True if a job finds this machine's file at an absolute path.
+fn is_sent(project: &Project, path: &Path) -> bool {
+    let roots = project.view.iter().flat_map(|view| &view.roots);
+    let roots = roots.map(|root| as_path(&root.path));
+    let mounts = project.mounts.iter().map(|mount| mount.path());
+    roots.chain(mounts).any(|above| path.starts_with(above))
 }
 
 /// True if a job runs a program at a path of this machine that it does not take along.
 pub fn is_unsent(project: &Project) -> bool {
-    let is_mounted = |path: &Path| {
-        project
-            .mounts
-            .iter()
-            .any(|mount| path.starts_with(mount.path()))
-    };
-    project
-        .program
-        .as_deref()
-        .map(as_path)
-        .is_some_and(|path| path.is_absolute() && !is_mounted(path))
+    let program = project.program.as_deref().map(as_path);
+    program.is_some_and(|path| path.is_absolute() && !is_sent(project, path))
 }
 
 #[cfg(test)]

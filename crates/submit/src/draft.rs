@@ -14,26 +14,28 @@ use std::path::{Path, PathBuf};
 
 use client::report::{Failure, Notes};
 use client::request::{Begin, Referents, StoredSource, Text};
-use client::{Connection, GraphDraft, JobRequest, LoadedTable, LocalTree, Staged, Submitted};
+use client::{Connection, GraphDraft, JobRequest, LoadedTable, SentFiles, Staged, Submitted};
 use content::Source;
 use wire::job::CHUNK_FILES_PATH;
+use wire::view::{LAYERS_PATH, ROWS_LAYER_PATH};
 use wire::{FileAddress, limit};
 
 use crate::command::Program;
 use crate::local::{TO_WRITE, absolute_pattern, is_stdin, refuse_url};
-use crate::project::{self, Here, LocalOptions};
+use crate::project::{self, Here, LocalOptions, ProjectPlan};
 use crate::results::PlacedInput;
 use crate::transfer::Import;
+use crate::view::plan::SOFTWARE_LAYER_PATH;
+use crate::view::{UserRules, computer_id};
 use crate::{resume, script};
-
-pub const NO_FOLDER: &str = "zg: this folder was not sent; if the program needs it, add --input .";
 
 /// What a job gets without an option that names it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Defaults {
-    /// The folder, the environment and the variables that its command needs, unless the job is paid
-    /// or redundant.
-    Project,
+    /// A view and the variables of this shell, unless the job is paid or redundant.
+    View,
+    /// The same for a job whose user waits for it, so that little has to be stored in advance.
+    AttendedView,
     Nothing,
 }
 
@@ -42,8 +44,8 @@ pub struct PreparedJobs {
     pub graph: GraphDraft,
     /// The table of each job.
     pub tables: Vec<LoadedTable>,
-    /// What to print if a chunk fails: what was sent, or how to send more.
-    pub advice: Vec<String>,
+    /// What the user was told about them.
+    pub notes: Vec<String>,
     /// The jobs that import their URLs. They have been submitted.
     pub imports: Vec<Submitted>,
 }
@@ -58,14 +60,14 @@ pub struct DraftBuilder<'a> {
     referents: Referents,
     /// The programs, images and standard inputs that were read so far.
     files: BTreeMap<PathBuf, Staged>,
-    /// The trees to store. `true` for one that the line about what was sent names.
-    trees: Vec<(LocalTree, bool)>,
+    /// The trees and layers to store.
+    trees: Vec<upload::ReadTree>,
     /// The tables to store.
     tables: Vec<(Source, Staged)>,
     /// The content of this process's standard input, if a job needs it.
     stdin: Option<(Source, Staged)>,
-    /// The lines that say what is sent.
-    sent: Vec<String>,
+    /// See `ProjectPlan::left`.
+    left: Option<String>,
     /// The jobs that import URLs.
     imports: Vec<Import>,
 }
@@ -110,13 +112,28 @@ pub fn with_script_options(request: JobRequest, notes: &dyn Notes) -> Result<Job
     Ok(request.over(&script::flags(&path, &head)?)?)
 }
 
-/// True if a stored tree is the working directory, as in the printed definition of a job.
+/// True if a stored tree is the working directory or a layer, as in the printed definition of a job.
 fn has_folder(request: &JobRequest) -> bool {
     request
         .input
         .iter()
         .filter_map(StoredSource::parse)
-        .any(|source| source.path.is_empty())
+        .any(|source| source.path.is_empty() || source.path.starts_with(LAYERS_PATH))
+}
+
+/// True if the command or one of the job's own files mentions `$ZG_CHUNK`.
+fn uses_chunk_numbers(request: &JobRequest, plan: &mut ProjectPlan) -> bool {
+    let word = Text::from("ZG_CHUNK");
+    let mut words = request.command.iter().chain(&request.shell);
+    let has_own_program = request.program.is_some() || request.program_file.is_some();
+
+    let mut trees = plan.trees.iter_mut().filter(|tree| {
+        let is_of_rows = [ROWS_LAYER_PATH, CHUNK_FILES_PATH].contains(&&tree.path[..]);
+        !is_of_rows && !tree.path.starts_with(SOFTWARE_LAYER_PATH)
+    });
+    has_own_program
+        || words.any(|argument| word.is_in(&argument.0))
+        || trees.any(|tree| tree.set.mentions(&word.0))
 }
 
 fn check_command_size(command: &[Text]) -> Result<(), Failure> {
@@ -157,7 +174,7 @@ impl<'a> DraftBuilder<'a> {
         let prepared = PreparedJobs {
             graph: GraphDraft::new(Vec::new(), Vec::new()),
             tables: Vec::new(),
-            advice: Vec::new(),
+            notes: Vec::new(),
             imports: Vec::new(),
         };
         Self {
@@ -170,7 +187,7 @@ impl<'a> DraftBuilder<'a> {
             trees: Vec::new(),
             tables: Vec::new(),
             stdin: None,
-            sent: Vec::new(),
+            left: None,
             imports: Vec::new(),
         }
     }
@@ -190,20 +207,22 @@ impl<'a> DraftBuilder<'a> {
         let is_final =
             request.submit_dir.is_some() || request.places.is_some() || has_folder(&request);
         let has_defaults =
-            self.defaults == Defaults::Project && !is_paid && !is_final && !request.noop;
+            self.defaults != Defaults::Nothing && !is_paid && !is_final && !request.noop;
         project::settle_variables(&mut request, &rows.names())?;
         replace_local_values(&mut request, &here.path)?;
 
-        let built = self.take_built_software(&mut request)?;
-        let unkeyed = request
-            .is_cached()
-            .then(|| self.unkeyed_files(&request, &rows))
-            .transpose()?;
+        let cluster = self.connection.cluster().clone();
         let mut options = LocalOptions {
+            inputs: Vec::new(),
+            chunk_inputs: Vec::new(),
+            chunk_stdin: None,
+            stored: Vec::new(),
+            built: self.take_built_software(&mut request)?,
             has_defaults,
-            has_built_software: !built.is_empty(),
-            unkeyed,
-            ..LocalOptions::default()
+            // A run that asks is not reused.
+            is_attended: self.defaults == Defaults::AttendedView && !request.is_cached(),
+            rules: UserRules::of_cluster(&cluster.dir)?,
+            computer: computer_id(&cluster),
         };
         self.replace_inputs(&mut request, &rows, &mut options)?;
         options.chunk_stdin = request
@@ -211,16 +230,13 @@ impl<'a> DraftBuilder<'a> {
             .take_if(|word| rows.names().is_in(&word.0) && !is_stdin(word.as_path()));
         self.replace_single_files(&mut request)?;
 
-        let mut plan = project::plan(&mut request, &rows, options, &here)?;
-        request.software.clear();
-        plan.project.mounts.splice(..0, built);
-        let row_files = plan.row_files.take();
+        let mut plan = project::plan(&mut request, &rows, &options, &here)?;
+        if request.is_cached() && !is_final {
+            request.ignores_chunk_numbers = !uses_chunk_numbers(&request, &mut plan);
+        }
         self.add_plan(&mut request, plan)?;
 
         let draft = self.connection.draft(&request, &mut self.referents)?;
-        if let Some(files) = row_files {
-            files.save(draft.job);
-        }
         self.prepared.graph.jobs.push(draft);
         self.prepared.tables.push(rows.table);
         Ok(())
@@ -230,15 +246,11 @@ impl<'a> DraftBuilder<'a> {
     pub fn resume(&mut self, word: &str) -> Result<(), Failure> {
         let PreparedJobs { graph, tables, .. } = &mut self.prepared;
         let draft = &graph.jobs[0];
-        let id = draft
-            .spec
-            .input_at(CHUNK_FILES_PATH)
-            .map(|position| draft.inputs[position]);
-        let files = self
-            .trees
-            .iter()
-            .find(|(tree, _)| Some(tree.staged().file) == id)
-            .map(|(tree, _)| tree.tree());
+        let files = SentFiles::new(&draft.spec, tables[0].clone(), |position| {
+            let mut trees = self.trees.iter().map(|read| &read.tree);
+            let found = trees.find(|tree| tree.staged().file == draft.inputs[position]);
+            Ok(found.map(|tree| tree.tree().clone()))
+        })?;
 
         graph.resumed.push(resume::resumption(
             self.connection,
@@ -246,7 +258,7 @@ impl<'a> DraftBuilder<'a> {
             word,
             draft,
             &tables[0],
-            files,
+            &files,
         )?);
         Ok(())
     }

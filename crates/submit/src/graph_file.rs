@@ -15,6 +15,7 @@ pub fn prepare(
     connection: &mut Connection,
     path: &Path,
     mut given: JobRequest,
+    defaults: Defaults,
     notes: &dyn Notes,
 ) -> Result<PreparedJobs, Failure> {
     let file = path.display().to_string();
@@ -46,7 +47,7 @@ pub fn prepare(
         .unwrap_or_default()
         .0;
 
-    let mut builder = DraftBuilder::new(connection, Defaults::Project, notes);
+    let mut builder = DraftBuilder::new(connection, defaults, notes);
     for GraphJob { place, request } in request
         .ordered(graph)
         .map_err(|error| Failure::from(error).at(&file))?

@@ -14,3 +14,4 @@ pub mod resume;
 pub mod script;
 pub mod table;
 pub mod transfer;
+pub mod view;

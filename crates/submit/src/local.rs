@@ -76,12 +76,15 @@ pub fn source(word: &OsStr) -> Result<InputSource, Failure> {
 }
 
 /// A local file or directory of `--input`.
+#[derive(Clone)]
 pub struct LocalInput {
     pub path: PathBuf,
     /// Its path in the working directory.
     pub to: PathBuf,
     /// True if the option has not named `to`, which is then the name of the file.
     pub is_unplaced: bool,
+    /// True if a pattern has found it.
+    pub is_matched: bool,
 }
 
 /// Parses `SRC[:DST]`, where SRC may be a pattern. File names may contain a `:`, so a word that
@@ -114,6 +117,7 @@ pub fn inputs(word: &OsStr) -> Result<Vec<LocalInput>, Failure> {
             path,
             to,
             is_unplaced,
+            is_matched: false,
         }]);
     };
 
@@ -127,6 +131,7 @@ pub fn inputs(word: &OsStr) -> Result<Vec<LocalInput>, Failure> {
             path,
             to: inner_path(&to).unwrap_or(to),
             is_unplaced,
+            is_matched: true,
         });
     }
     Ok(inputs)

@@ -1,12 +1,10 @@
-//! Decides which files and variables of this machine a job takes along, so that its command does on
-//! a worker what it does here. It reads metadata and ignore files; `draft.rs` hashes and stores the
-//! result.
+//! Decides which files and variables of this machine a job gets, so that its command does on a worker
+//! what it does here: a view (`crate::view`), or only its inputs (`plain.rs`). `draft.rs` hashes and
+//! stores the result.
 
 mod chunk_files;
-mod folder;
-mod named;
-mod software;
-mod unkeyed;
+mod command_paths;
+mod plain;
 mod variables;
 
 use std::os::unix::ffi::OsStrExt;
@@ -15,24 +13,28 @@ use std::path::{Path, PathBuf};
 
 use client::report::Failure;
 use client::request::Text;
-use client::{FileSet, JobRequest, RowFiles};
-use wire::job::{CHUNK_FILES_PATH, FilePlace, JobMount, MountKind, Project, can_be_covered};
+use client::{FileSet, JobRequest};
+use wire::Hash;
+use wire::job::{JobMount, MountKind, Project, can_be_covered, without_dots};
+use wire::view::Copying;
 
-use crate::local::{LocalInput, TO_READ, refuse_url};
+use crate::local::{LocalInput, absolute_pattern};
 use crate::table::LocalRows;
+use crate::view::{self, UserRules};
 use chunk_files::ChunkFiles;
-use folder::{Extent, FolderFiles};
-use named::NamedPaths;
-use software::SoftwareSet;
-
-pub use unkeyed::UnkeyedFiles;
+pub(crate) use chunk_files::chunk_directories;
+pub(crate) use command_paths::CommandPaths;
+pub(crate) use plain::{placed_inputs, refusal};
 pub use variables::{is_own_variable, settle_variables};
 
-/// Local files that become one stored tree.
+/// Number of paths that a note lists.
+const LISTED_MAX: usize = 5;
+
+/// Local files that become one stored tree or layer.
 pub struct PlannedTree {
-    /// The input path of the tree. Software may appear at several.
-    pub paths: Vec<Vec<u8>>,
-    /// The directory that the files come from.
+    /// Its input path.
+    pub path: Vec<u8>,
+    /// The directory whose index has the hashes of its files.
     pub root: PathBuf,
     pub set: FileSet,
     /// Its name in the line that says what was sent; `None` = the user has named these files.
@@ -43,18 +45,12 @@ pub struct PlannedTree {
 pub struct ProjectPlan {
     pub project: Project,
     pub trees: Vec<PlannedTree>,
-    /// The rest of the line that says what was sent.
-    pub remarks: Vec<String>,
-    /// Further lines.
     pub notes: Vec<String>,
-    /// True if the folder could have been sent by default, but was not.
-    pub lacks_folder: bool,
-    /// For a cached job.
-    pub row_files: Option<RowFiles>,
+    /// The parts of the project that keep the job from workers that cannot mount.
+    pub left: Option<String>,
 }
 
 /// The local things that the options of a job name.
-#[derive(Default)]
 pub struct LocalOptions {
     pub inputs: Vec<LocalInput>,
     /// Values of `--input` that differ from chunk to chunk.
@@ -63,20 +59,39 @@ pub struct LocalOptions {
     pub chunk_stdin: Option<Text>,
     /// The paths of the stored inputs.
     pub stored: Vec<PathBuf>,
+    /// The software that other jobs supply, which may have the program.
+    pub built: Vec<JobMount>,
     /// False for jobs that get only what their options name.
     pub has_defaults: bool,
-    /// True if another job supplies software, which may have the program.
-    pub has_built_software: bool,
-    /// Set for a cached job.
-    pub unkeyed: Option<UnkeyedFiles>,
+    /// True if the user waits for the job, so that little has to be stored with it.
+    pub is_attended: bool,
+    pub rules: UserRules,
+    /// See `view::computer_id`.
+    pub computer: Hash,
 }
 
-impl LocalOptions {
-    /// See `UnkeyedFiles::is_own_result`. `path` is absolute.
-    fn is_own_result(&self, path: &Path) -> bool {
-        self.unkeyed
-            .as_ref()
-            .is_some_and(|unkeyed| unkeyed.is_own_result(path))
+/// All that a job names on this machine.
+pub(crate) struct JobFiles<'a> {
+    pub here: &'a Here,
+    pub options: &'a LocalOptions,
+    pub chunks: ChunkFiles,
+    pub command: CommandPaths,
+}
+
+impl JobFiles<'_> {
+    /// The real paths of the inputs that the user has spelled out, and the absolute paths of those
+    /// that come from a pattern or a table. She may not know of the latter.
+    pub(crate) fn spelled_and_matched(&self) -> (Vec<Text>, Vec<PathBuf>) {
+        let mut spelled = Vec::new();
+        let mut matched: Vec<PathBuf> = self.chunks.sources.iter().cloned().collect();
+        for input in &self.options.inputs {
+            if input.is_matched {
+                matched.push(self.here.absolute(&input.path));
+            } else {
+                spelled.extend(input.path.canonicalize().map(Text::from));
+            }
+        }
+        (spelled, matched)
     }
 }
 
@@ -84,8 +99,8 @@ impl LocalOptions {
 pub struct Here {
     /// Its real path.
     pub path: PathBuf,
-    /// Only its mounts of `MountKind::Folder`.
-    project: Project,
+    /// The path through a link by which the user has reached it.
+    pub(crate) typed: Option<PathBuf>,
 }
 
 impl Here {
@@ -97,38 +112,32 @@ impl Here {
             )
         };
         let path = std::env::current_dir().map_err(failed)?;
-        let id = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
-        let is_alias = |shown: &PathBuf| {
-            !shown.starts_with(&path) && can_be_covered(shown) && id(shown) == id(&path)
-        };
-        let alias = std::env::var_os("PWD").map(PathBuf::from).filter(is_alias);
-        let mounts = alias
-            .iter()
-            .map(|alias| mount(alias, MountKind::Folder))
-            .collect();
-        Ok(Self {
-            path,
-            project: Project {
-                mounts,
-                ..Project::default()
-            },
-        })
+
+        let typed = std::env::var_os("PWD").map(PathBuf::from);
+        let typed = typed.filter(|typed| is_alias(typed, &path));
+        Ok(Self { path, typed })
     }
 
-    fn locate(&self, path: &Path) -> FilePlace {
-        self.project.locate(&self.path, path)
+    /// The path through a link of `folder`, which is this directory or one above it.
+    pub(crate) fn typed_folder(&self, folder: &Path) -> Option<PathBuf> {
+        let depth = self.path.strip_prefix(folder).ok()?.iter().count();
+        let typed = self.typed.as_ref()?.ancestors().nth(depth)?;
+        is_alias(typed, folder).then(|| typed.to_owned())
     }
 
-    /// The path without `.` and `..`, and below the real path of the folder if it lies in there.
+    /// An absolute path relative to `folder`, by whichever of its paths it is written.
+    pub(crate) fn in_folder<'a>(&self, path: &'a Path, folder: &Path) -> Option<&'a Path> {
+        let typed = || path.strip_prefix(self.typed_folder(folder)?).ok();
+        path.strip_prefix(folder).ok().or_else(typed)
+    }
+
+    /// The path without `.` and `..`.
     fn absolute(&self, path: &Path) -> PathBuf {
-        match self.locate(path) {
-            FilePlace::Inside(inner) => self.path.iter().chain(&inner).collect(),
-            FilePlace::Outside(path) => path,
-        }
+        without_dots(&self.path.join(path))
     }
 
-    /// A path for people: relative if it is in the folder.
-    fn shown(&self, path: &Path) -> String {
+    /// A path for people: relative if it is in this directory.
+    pub(crate) fn shown(&self, path: &Path) -> String {
         path.strip_prefix(&self.path)
             .ok()
             .filter(|inner| *inner != Path::new(""))
@@ -138,134 +147,76 @@ impl Here {
     }
 }
 
-fn mount(path: &Path, kind: MountKind) -> JobMount {
+fn is_alias(typed: &Path, real: &Path) -> bool {
+    let id = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    !typed.starts_with(real) && can_be_covered(typed) && id(typed) == id(real)
+}
+
+pub(crate) fn mount(path: &Path, kind: MountKind) -> JobMount {
     JobMount {
         path: path.as_os_str().as_bytes().to_vec(),
         kind,
     }
 }
 
-/// Plans the files of a request whose variables are settled, and adds the variables that its
-/// software needs.
+/// The first few of these names, and the number of the others.
+pub fn listed(names: impl IntoIterator<Item = String>) -> String {
+    let mut names = names.into_iter();
+    let first: Vec<String> = names.by_ref().take(LISTED_MAX).collect();
+    match names.count() {
+        0 => first.join(", "),
+        count => format!("{} and {count} more", first.join(", ")),
+    }
+}
+
+/// Plans the files of a request whose own variables are settled, and adds the other variables.
 pub fn plan(
     request: &mut JobRequest,
     rows: &LocalRows,
-    mut options: LocalOptions,
+    options: &LocalOptions,
     here: &Here,
 ) -> Result<ProjectPlan, Failure> {
-    let is_shared = request.cwd.is_some();
-    let has_folder_default = options.has_defaults && !is_shared && !request.no_input;
-    let can_mount = request.image.is_none();
-    let can_place = !is_shared && can_be_covered(&here.path);
-    let is_folder = |input: &mut LocalInput| {
-        input.is_unplaced
-            && input
-                .path
-                .canonicalize()
-                .is_ok_and(|path| path == here.path)
-    };
-    let is_asked_for = options.inputs.extract_if(.., is_folder).count() > 0;
-
-    let chunks = ChunkFiles::find(request, rows, &options, here)?;
-    if let Some(unkeyed) = &mut options.unkeyed {
-        rows.files
-            .iter()
-            .for_each(|path| unkeyed.rows.insert(&here.absolute(path)));
-        for place in &chunks.sources {
-            if let FilePlace::Inside(inner) = place {
-                unkeyed.rows.insert(&here.absolute(inner));
-            }
-        }
-    }
-    let mut named = NamedPaths::find(request, rows, &options, &chunks, here)?;
-    let is_project = || {
-        [
-            "Makefile",
-            "makefile",
-            "GNUmakefile",
-            "pyproject.toml",
-            client::ZG_IGNORE,
-        ]
-        .iter()
-        .any(|name| Path::new(name).exists())
-    };
-    let extent = match () {
-        () if is_asked_for => Extent::Whole,
-        () if has_folder_default && (named.names_folder() || is_project()) => Extent::Default,
-        () => Extent::Nothing,
-    };
-
-    let mut software = SoftwareSet::new(here, can_mount);
-    for prefix in &request.software {
-        refuse_url(prefix.as_path(), TO_READ)?;
-        software.add_prefix(prefix.as_path())?;
-    }
-    let mut is_placed = extent != Extent::Nothing || chunks.needs_folder_path;
-    if can_mount && !is_shared {
-        is_placed |= software.take_inputs(&mut options.inputs)?;
-        if options.has_defaults {
-            is_placed |= software.add_defaults(&mut named, extent != Extent::Nothing)?;
-        }
-    }
-    if let Some(program) = &named.program_outside {
-        software.add_program(program, can_place)?;
-        is_placed = true;
-    }
-    let is_placed = is_placed && can_place;
-    if options.has_defaults
-        && can_mount
-        && !is_shared
-        && (extent != Extent::Nothing || software.has_environment())
-    {
-        software.add_python_path(request);
+    let wants_view = options.has_defaults && request.cwd.is_none() && !request.no_input;
+    if wants_view && request.image.is_none() && options.rules.is_shared(&here.path) {
+        request.cwd = Some(Text(absolute_pattern(&here.path, Path::new("."))));
     }
 
-    let mut folder = FolderFiles::new(here, &chunks, &named, &options);
-    folder.add_all(extent, software.has_editables())?;
-    software.add_editables(&mut folder, is_placed)?;
-    let mut plan = ProjectPlan {
-        lacks_folder: has_folder_default && extent == Extent::Nothing,
-        ..ProjectPlan::default()
+    let files = JobFiles {
+        here,
+        options,
+        chunks: ChunkFiles::find(request, rows, options, here)?,
+        command: CommandPaths::find(request, rows, options, here, wants_view)?,
     };
-    folder.finish(&mut plan, &software);
-    if is_placed {
-        plan.project.folder = Some(here.path.as_os_str().as_bytes().to_vec());
-        plan.project
-            .mounts
-            .extend(here.project.mounts.iter().filter(|_| can_mount).cloned());
+    let planned = wants_view.then(|| view::plan::plan(request, &files));
+    let mut plan = match planned.transpose()?.flatten() {
+        Some(plan) => plan,
+        None => plain::plan(request, &files)?,
+    };
+
+    let copying = plan.project.view.as_ref().map(|view| view.copying);
+    if wants_view && copying.is_none() {
+        let note = "this directory is hidden, so the job sees only its inputs. See: zg allow";
+        plan.notes.push(note.into());
     }
-    plan.project.program = named.program_to_run(&software, request.image.is_some());
-    software.finish(&mut plan, is_placed)?;
-    if !is_shared {
-        plan.notes
-            .extend(named.note_of_unsent(extent != Extent::Nothing, &plan.project));
+    if request.no_sandbox && copying == Some(Copying::Impossible) {
+        let left = plan.left.unwrap_or_default();
+        let message = format!("with --no-sandbox the whole project is copied, but not {left}");
+        return Err(Failure::usage(message)
+            .hint("Send them with --input, list them in .zgignore, or add --no-input"));
     }
-    if options.has_defaults && can_mount {
-        plan.notes.extend(
-            named
-                .note_of_programs(request, &plan.project)
-                .filter(|_| !is_shared),
-        );
-        variables::add_defaults(request, &plan.project, named.is_program_unknown);
+
+    if options.has_defaults && request.image.is_none() {
+        let is_program_unknown = files.command.is_program_unknown;
+        let withheld = variables::add_defaults(request, copying.is_some(), is_program_unknown);
+        plan.notes.extend(withheld);
     }
+
+    plan.trees.retain(|tree| !tree.set.is_empty());
+    plan.project.program = files.command.program_to_run;
+    plan.project
+        .mounts
+        .splice(..0, options.built.iter().cloned());
     plan.project.object_columns.clone_from(&rows.object_columns);
-    plan.row_files = options.unkeyed.map(|unkeyed| unkeyed.rows);
-    if !chunks.inputs.is_empty() {
-        plan.project.chunk_inputs = chunks.inputs;
-        plan.project.mounts.extend(
-            chunks
-                .directories
-                .iter()
-                .map(|path| mount(path, MountKind::ChunkFiles)),
-        );
-        let title =
-            Some("the files of single chunks".to_owned()).filter(|_| extent != Extent::Nothing);
-        plan.trees.push(PlannedTree {
-            paths: vec![CHUNK_FILES_PATH.into()],
-            root: here.path.clone(),
-            set: chunks.set,
-            title,
-        });
-    }
+    plan.project.chunk_inputs = files.chunks.inputs;
     Ok(plan)
 }

@@ -10,6 +10,7 @@ use client::{Connection, RemainsChoice, ResultEntry, ResultSelector, Staged, dir
 use content::PathPattern;
 use wire::limit::INPUTS_MAX;
 use wire::record::JobRecord;
+use wire::view::is_outside_result;
 use wire::{EntryKind, ErrorCode};
 
 /// Maximum number of chunks whose results the client lists itself. For a larger array, the worker
@@ -117,6 +118,12 @@ fn list(
     let mut found = Vec::new();
     while let Some(page) = pages.next(connection)? {
         found.extend(page);
+    }
+
+    // What a chunk wrote outside its working directory is passed on only by name.
+    let pattern = results.pattern.as_ref();
+    if !pattern.is_some_and(|pattern| pattern.as_str().contains(".zg")) {
+        found.retain(|it| !is_outside_result(&it.entry.name) && it.entry.name != b".zg");
     }
     if let Some(damaged) = pages.damaged.first() {
         return Err(Failure::new(ErrorCode::FileUnknown, format!("{option}: {damaged}")).exit(1));

@@ -6,23 +6,21 @@ use std::collections::BTreeSet;
 use client::escape::printable;
 use client::report::{Failure, Notes};
 use client::selected::find_chunk;
-use client::{Connection, JobDraft, LoadedTable, Resumption, SentChunkFiles};
-use wire::job::FilePlace;
+use client::{Connection, JobDraft, LoadedTable, Resumption, SentFiles, first_difference};
 use wire::record::JobRecord;
-use wire::tree::Tree;
-use wire::{ChunkState, EntryKind, ErrorCode, Hash};
+use wire::{ChunkState, ErrorCode};
 
 use crate::table;
 
 /// Lets `draft` take over the results of the job that `word` selects. An empty word is the newest
-/// from the same folder. `chunk_files` has today's files of single chunks.
+/// from the same folder. `files` are those of `draft`.
 pub fn resumption(
     connection: &mut Connection,
     notes: &dyn Notes,
     word: &str,
     draft: &JobDraft,
     table: &LoadedTable,
-    chunk_files: Option<&Tree<Vec<u8>>>,
+    files: &SentFiles,
 ) -> Result<Resumption, Failure> {
     let earlier = if word.is_empty() {
         newest(connection, draft)?
@@ -54,8 +52,9 @@ pub fn resumption(
     ));
 
     let mut changed = changed_variables(&definition, draft);
-    if let Some((before, now)) = connection.chunk_files(&definition)?.zip(chunk_files) {
-        changed.extend(changed_files(connection, &earlier, &before, now)?);
+    if !draft.spec.project.chunk_inputs.is_empty() {
+        let before = connection.sent_files(&definition)?;
+        changed.extend(changed_files(connection, &earlier, &before, files)?);
     }
     if let Some(first) = changed.first().filter(|_| kept > 0) {
         let others = if changed.len() > 1 {
@@ -89,41 +88,21 @@ pub fn changed_variables(earlier: &JobDraft, new: &JobDraft) -> Vec<String> {
 fn changed_files(
     connection: &mut Connection,
     earlier: &JobRecord,
-    before: &SentChunkFiles,
-    now: &Tree<Vec<u8>>,
+    before: &SentFiles,
+    now: &SentFiles,
 ) -> Result<Vec<String>, Failure> {
     let mut finished = Vec::new();
     find_chunk(connection, earlier, |chunk| {
         finished.extend((chunk.state == ChunkState::Finished).then_some(chunk.chunk));
         None::<()>
     })?;
+
     let mut changed = BTreeSet::new();
     for chunk in finished {
-        for (place, _) in before.of_chunk(chunk)? {
-            let content = |tree: &Tree<Vec<u8>>| {
-                tree.find_path(place.key().as_os_str().as_encoded_bytes())
-                    .map(|at| hashes_below(tree, at))
-            };
-            if content(&before.tree) != content(now) {
-                let (FilePlace::Inside(path) | FilePlace::Outside(path)) = place;
-                changed.insert(printable(path.as_os_str().as_encoded_bytes()));
-            }
-        }
+        let contents = [before.of_chunk(chunk)?, now.of_chunk(chunk)?];
+        changed.extend(first_difference(&contents[0], &contents[1]).map(printable));
     }
     Ok(changed.into_iter().collect())
-}
-
-/// The hashes of the files at and below an entry, in the order of their paths.
-fn hashes_below(tree: &Tree<Vec<u8>>, at: usize) -> Vec<Hash> {
-    let entry = &tree.entries()[at];
-    match entry.kind() {
-        EntryKind::File => vec![entry.hash()],
-        EntryKind::Directory => tree
-            .children(entry)
-            .flat_map(|child| hashes_below(tree, child))
-            .collect(),
-        EntryKind::Symlink => Vec::new(),
-    }
 }
 
 fn newest(connection: &mut Connection, draft: &JobDraft) -> Result<JobRecord, Failure> {

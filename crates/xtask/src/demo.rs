@@ -26,14 +26,23 @@ pub(crate) fn demo() -> Result {
     println!(
         "\nA cluster with two workers draws the Mandelbrot set in {STRIPS} strips, and joins them:"
     );
-    println!("  zg run --array 1-{STRIPS} --input mandelbrot.awk -- sh -c '{draw}'");
-    println!("  zg run --input '{JOINED}' -- cat picture\n");
+    println!("  zg run --array 1-{STRIPS} --no-input --input mandelbrot.awk -- sh -c '{draw}'");
+    println!("  zg run --no-input --input '{JOINED}' -- cat picture\n");
 
     let (cluster, start_time) =
         timed(|| DevCluster::start(&programs, "demo", &["--workers", "2", "--no-gateway"]))?;
     let (origins, draw_time) = timed(|| draw_strips(&cluster, &draw))?;
-    let (picture, join_time) =
-        timed(|| cluster.zg(&["run", "--input", JOINED, "--", "cat", "picture"]))?;
+    let (picture, join_time) = timed(|| {
+        cluster.zg(&[
+            "run",
+            "--no-input",
+            "--input",
+            JOINED,
+            "--",
+            "cat",
+            "picture",
+        ])
+    })?;
     let ((), stop_time) = timed(|| cluster.stop())?;
     let (expected, plain_time) = timed(|| {
         let strip = |strip| {
@@ -90,6 +99,7 @@ fn draw_strips(cluster: &DevCluster, draw: &str) -> Result<Vec<String>> {
         "run",
         "--array",
         &array,
+        "--no-input",
         "--input",
         &program.to_string_lossy(),
         "--",

@@ -52,7 +52,7 @@ pub(crate) fn screenshot() -> Result {
             .to_string_lossy()
             .into_owned();
         let options: Vec<&str> = options.split(' ').collect();
-        let submit = ["--cluster", &login, "submit", "--name", name];
+        let submit = ["--cluster", &login, "submit", "--no-input", "--name", name];
         cluster.zg(&[&submit[..], &options, &["--", "sh", "-c", script]].concat())?;
     }
     let (picture, profile) = (

@@ -60,6 +60,11 @@ const PARTS: &[Part] = &[
         run: tools,
     },
     Part {
+        name: "public",
+        summary: "public projects through zg run, against a local run",
+        run: public,
+    },
+    Part {
         name: "slurm",
         summary: "the recorded answers of Slurm, against a real Slurm",
         run: slurm,
@@ -179,6 +184,15 @@ fn tools(arguments: &[&str]) -> Result {
 
     test::build()?;
     execute(pytest(&python)?.args(["-m", "tools"]).args(arguments))
+}
+
+fn public(arguments: &[&str]) -> Result {
+    setup::for_clusters()?;
+    setup::install(&["default-jre-headless", "npm"])?;
+    let python = setup::pytest()?;
+
+    test::build()?;
+    execute(pytest(&python)?.args(["-m", "public"]).args(arguments))
 }
 
 fn slurm(arguments: &[&str]) -> Result {

@@ -5,11 +5,11 @@ use clap::{Arg, Command};
 use client::report::Failure;
 use client::request::{COMMON, TABLE};
 
-/// The commands that `zg --help` lists. The roles and `man` work too.
+/// The commands that `zg --help` lists. The roles, `man` and `answer` work too.
 #[rustfmt::skip]
 const GROUPS: [(&str, &[&str]); 4] = [
     ("Daily commands", &[
-        "run", "submit", "list", "logs", "wait", "get", "table", "cancel", "explain",
+        "run", "submit", "list", "logs", "wait", "get", "table", "cancel", "explain", "allow",
     ]),
     ("Commands for jobs and data", &[
         "job", "chunk", "file", "secret", "task", "service", "slurm", "completions",

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use wire::job::{CHUNK_FILES_PATH, JobSpec, TABLE_PATH};
 use wire::limit::MIB;
+use wire::view::ROWS_LAYER_PATH;
 use wire::{ArraySpec, ChunkRange, FileId, JobId, NodeId};
 
 use super::data_table::{DataKey, Numbering};
@@ -59,7 +60,7 @@ impl JobData {
                 continue;
             }
 
-            if input.path == CHUNK_FILES_PATH {
+            if input.path == CHUNK_FILES_PATH || input.path == ROWS_LAYER_PATH {
                 let key = DataKey::ChunkFiles {
                     tree: file,
                     numbering,

@@ -70,6 +70,7 @@ impl LoadBalancer {
                 ranges,
             } => self.on_chunks_waiting(job, attempt, wait_ms, ranges),
             LogEvent::ChunksReleased { job, ranges } => self.on_chunks_released(job, ranges),
+            LogEvent::ChunksBlocked { job, ranges } => self.on_chunks_blocked(job, ranges),
             LogEvent::JobChanged { job, control } => self.on_job_changed(job, control),
             LogEvent::JobPlaced {
                 job,
@@ -219,6 +220,15 @@ impl LoadBalancer {
         };
         for range in ranges {
             view.release(range);
+        }
+    }
+
+    fn on_chunks_blocked(&mut self, job: JobId, ranges: Vec<ChunkRange>) {
+        let Some(view) = self.log.jobs.get_mut(&job) else {
+            return;
+        };
+        for range in ranges {
+            view.block(range);
         }
     }
 

@@ -10,7 +10,7 @@ use wire::credit::ChunkNeed;
 use wire::job::{JobBody, JobControl, JobPayment, JobShape, WorkerKind};
 use wire::owner::{JobOwner, UserRefusal};
 use wire::quota::Quotas;
-use wire::range_map::RangeMap;
+use wire::range_map::{RangeMap, complement};
 use wire::{
     AccountId, BootNonce, ChunkRange, ChunkSet, DecodeError, Duration, Instant, JobId, Message,
     NodeId,
@@ -298,12 +298,19 @@ impl JobView {
 
     /// Delays the retry of these failed chunks until the given time.
     pub fn delay(&mut self, range: ChunkRange, until: Instant) {
+        let free = self.block(range);
+        self.delayed.entry(until).or_default().union_with(&free);
+    }
+
+    /// Keeps those of these chunks that no worker holds from starting until they are released, and
+    /// returns them.
+    pub fn block(&mut self, range: ChunkRange) -> ChunkSet {
         let free: ChunkSet = self.unheld.ranges_in(range).collect();
         for range in free.ranges() {
             self.pending.remove(range);
             self.unheld.remove(range);
         }
-        self.delayed.entry(until).or_default().union_with(&free);
+        free
     }
 
     /// Releases the chunks whose retry delay has passed.
@@ -317,8 +324,12 @@ impl JobView {
 
     /// Makes these chunks pending: their dependencies are met, or their retry delay has passed.
     pub fn release(&mut self, range: ChunkRange) {
-        self.pending.insert(range);
-        self.unheld.insert(range);
+        // A chunk that a worker held when it was to be blocked has stayed pending.
+        let pending: Vec<ChunkRange> = self.pending.ranges_in(range).collect();
+        for range in complement(range, pending) {
+            self.pending.insert(range);
+            self.unheld.insert(range);
+        }
     }
 
     /// Number of chunks that workers hold.

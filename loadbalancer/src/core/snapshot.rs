@@ -160,6 +160,8 @@ impl LoadBalancer {
                     view.release(*range);
                 }
             }
+            // `JobSnapshot` has these chunks.
+            LogEvent::ChunksBlocked { .. } => {}
             LogEvent::ChunksEnded {
                 job,
                 state: _,

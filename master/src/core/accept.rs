@@ -207,7 +207,9 @@ impl Core {
                 *replacement = Some(self.encrypt_secret(by.account(), secret)?);
                 PROPOSE
             }
-            LogRequest::ChangeAccess(_) | LogRequest::Adopt(_) => PROPOSE,
+            LogRequest::ChangeAccess(_) | LogRequest::Adopt(_) | LogRequest::AnswerView(..) => {
+                PROPOSE
+            }
             LogRequest::Command(command)
                 if self.state.authorized_key(command, received.key).is_some() =>
             {
@@ -218,6 +220,8 @@ impl Core {
             | LogRequest::Survived(..)
             | LogRequest::GiveUp(_)
             | LogRequest::Meter(_)
+            | LogRequest::AddQuestions(_)
+            | LogRequest::GiveUpQuestions(_)
             | LogRequest::ArchiveSegment(_)
             | LogRequest::ArchiveShard(_)
             | LogRequest::ArchiveDefinition(_)

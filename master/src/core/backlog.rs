@@ -60,6 +60,10 @@ pub(super) enum RequestKey {
     KeyShares,
     /// The release of a job whose start time has been reached.
     Begin,
+    /// New questions about the view of this job, or the end of their wait.
+    Questions {
+        job: JobId,
+    },
     /// The progress of long runs.
     Meter,
     /// The creation of the ledger, or its next block.

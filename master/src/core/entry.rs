@@ -88,9 +88,13 @@ enum LeaderRequest<'a> {
     },
     #[bilrost(17)]
     GiveUp(GiveUp),
+    #[bilrost(18)]
+    AddQuestions(NewQuestions),
+    #[bilrost(19)]
+    GiveUpQuestions(JobId),
 }
 
-choice_record!(LeaderRequest<'a>, 1 - 17);
+choice_record!(LeaderRequest<'a>, 1 - 19);
 
 impl LeaderRequest<'_> {
     fn frame(&self) -> Vec<u8> {
@@ -186,6 +190,11 @@ pub fn journal_frame(file: StoredFile) -> Vec<u8> {
     LeaderRequest::ArchiveJournal(file).frame()
 }
 
+/// Encodes a request to end the wait of a job's chunks for answers.
+pub fn give_up_questions_frame(job: JobId) -> Vec<u8> {
+    LeaderRequest::GiveUpQuestions(job).frame()
+}
+
 /// Encodes a request to start a task.
 pub(super) fn run_task_frame(command: &[u8], submit: &[u8]) -> Vec<u8> {
     LeaderRequest::RunTask { command, submit }.frame()
@@ -213,6 +222,12 @@ impl LeaseList<'_> {
 impl GiveUp {
     pub fn frame(&self) -> Vec<u8> {
         LeaderRequest::GiveUp(*self).frame()
+    }
+}
+
+impl NewQuestions {
+    pub fn frame(&self) -> Vec<u8> {
+        LeaderRequest::AddQuestions(self.clone()).frame()
     }
 }
 
@@ -287,6 +302,8 @@ impl<'a> LogRequest<'a> {
                 check_name(&file)?;
                 Self::ArchiveJournal(file)
             }
+            LeaderRequest::AddQuestions(asked) => Self::AddQuestions(asked),
+            LeaderRequest::GiveUpQuestions(job) => Self::GiveUpQuestions(job),
             LeaderRequest::Expire(expiry) => Self::Expire(expiry),
             LeaderRequest::FoundLedger(bytes) => {
                 let genesis = ledger::Genesis::decode(bytes).ok_or(DecodeError::Body {

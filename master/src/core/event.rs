@@ -294,6 +294,7 @@ impl Turn<'_> {
             | LogEvent::ChunksLeased { .. }
             | LogEvent::ChunksWaiting { .. }
             | LogEvent::ChunksReleased { .. }
+            | LogEvent::ChunksBlocked { .. }
             | LogEvent::JobChanged { .. }
             | LogEvent::JobPlaced { .. }
             | LogEvent::QuotasChanged { .. }

@@ -36,6 +36,7 @@ mod output;
 mod peers;
 mod presence;
 mod query;
+mod questions;
 mod raft;
 mod reads;
 mod receive;
@@ -79,6 +80,7 @@ use leases::LeaseWatch;
 use output::OutputRelay;
 use peers::MasterPeers;
 use presence::Presence;
+use questions::AnsweringComputers;
 use raft::Raft;
 use reads::PendingReads;
 use retention::RetentionClock;
@@ -143,6 +145,7 @@ pub struct Core {
     file_sync: FileSync,
     succession: Succession,
     retention: RetentionClock,
+    computers: AnsweringComputers,
     archiver: Archiver,
     guests: GuestWatch,
     leases: LeaseWatch,
@@ -227,6 +230,7 @@ impl Core {
             file_sync: FileSync::default(),
             succession: Succession::default(),
             retention: RetentionClock::default(),
+            computers: AnsweringComputers::default(),
             archiver: Archiver::default(),
             guests: GuestWatch::default(),
             leases: LeaseWatch::default(),
@@ -472,6 +476,7 @@ impl Core {
                     self.consider_seeds();
                     self.consider_key_shares();
                     self.consider_begins(turn.wall);
+                    self.consider_questions(turn.now, turn.wall);
                     self.consider_guests(turn.now);
                     self.consider_holders(turn);
 

@@ -130,7 +130,7 @@ impl Core {
                 encoded(list, chunks::remains(self.job(by, list.job)?, list))
             }
             AnyQuestion::ListJobInputs(list) => {
-                encoded(list, jobs::inputs(self.job(by, list.job)?, list.page))
+                encoded(list, jobs::inputs(by, self.job(by, list.job)?, list.page))
             }
             AnyQuestion::GetDefinition(get) => {
                 encoded(get, jobs::definition(by, self.job(by, get.job)?)?)
@@ -197,6 +197,10 @@ impl Core {
                     .ok_or_else(ErrorReply::no_ledger)?;
                 encoded(read, self.state.journal.read(read.position))
             }
+            AnyQuestion::AskView(ask) => {
+                encoded(ask, self.view_news(by, ask, asker.now, asker.wall)?)
+            }
+            AnyQuestion::ListAsking(list) => encoded(list, self.asking_jobs(by, *list, asker.now)),
             AnyQuestion::GetHealth(_) => unreachable!("it is answered at once"),
             AnyQuestion::ReadBackup(read) => encoded(read, self.read_backup(read, asker.now)?),
         })

@@ -93,6 +93,7 @@ impl Core {
             | ToMaster::ChangeAccess(..)
             | ToMaster::ShareJob(..)
             | ToMaster::ChangeJob(..)
+            | ToMaster::AnswerView(..)
             | ToMaster::AdoptResults(..)
             | ToMaster::LedgerCommand(..)
             | ToMaster::LeaseRequest(..)

@@ -41,6 +41,7 @@ mod nodes;
 mod outcome;
 mod paid;
 mod projects;
+mod questions;
 mod reports;
 mod restore;
 mod results;
@@ -381,6 +382,9 @@ impl State {
             LogRequest::ChangeAccess(change) => self.change_access(change, key, applied).into(),
             LogRequest::Share(share) => self.share(share).into(),
             LogRequest::ChangeJob(change) => self.change_job(change, applied).into(),
+            LogRequest::AddQuestions(asked) => self.add_questions(asked).into(),
+            LogRequest::AnswerView(job, answer) => self.add_answer(job, &answer, applied).into(),
+            LogRequest::GiveUpQuestions(job) => self.give_up_questions(job, applied).into(),
             LogRequest::Adopt(adoption) => self.adopt(&adoption, applied).into(),
             LogRequest::StoreSecret(secret) => {
                 self.secrets.set(account, *secret, self.stamp).into()

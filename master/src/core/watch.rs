@@ -478,7 +478,7 @@ fn job_snapshot<'a>(state: &State, job: &AcceptedJob, frame: &'a [u8]) -> Vec<Lo
         .map(|(range, tries)| (range, tries.attempt))
         .collect();
     let control = job.dispatch_control();
-    let blocked = job.dependencies.blocked();
+    let blocked = job.blocked();
 
     let snapshot = |ended, attempts, blocked: &ChunkSet| LogEvent::JobSnapshot {
         number,

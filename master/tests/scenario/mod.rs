@@ -475,6 +475,7 @@ pub fn event_word(event: &LogEvent<'_>) -> String {
         LogEvent::JobEnded { state, .. } => format!("job {state}"),
         LogEvent::EpochGranted { epoch, .. } => format!("epoch {epoch}"),
         LogEvent::NodeRegistered { node } => format!("node {}", node.name),
+        LogEvent::ChunksBlocked { ranges, .. } => format!("blocked {}", ranges[0].first),
         LogEvent::ChunksReleased { ranges, .. } => format!("released {}", ranges[0].first),
         LogEvent::JobChanged { control, .. } => format!("changed to priority {}", control.priority),
         LogEvent::JobPlaced { nodes, .. } => format!("placed on {} nodes", nodes.len()),

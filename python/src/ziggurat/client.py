@@ -238,6 +238,10 @@ class Client:
     def submit_definition(self, definition: dict[str, Any]) -> Job:
         """Submits a job whose files are stored."""
         submitted = self.request("POST", "/jobs", definition)
+
+        zg = self.zg() if "view" in (definition.get("places") or {}) else None
+        if zg is not None:
+            zg.run("answer")
         return Job(self, submitted["id"], submitted["number"])
 
     def count_slots(self, cpus: float = 1, gpus: float = 0) -> int:

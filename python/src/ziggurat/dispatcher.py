@@ -36,6 +36,8 @@ _SLOW_SECONDS = 0.5
 _COUNT_SECONDS = 5
 # Seconds between warnings about an outage.
 _WARNING_SECONDS = 60
+# Seconds without news after which the cluster is asked why calls wait.
+_SILENCE_SECONDS = 3
 # Seconds that canceling waits for the cluster.
 _CANCEL_SECONDS = 3
 # The values of `Job.states`. A chunk has ended if it has at least the second.
@@ -60,8 +62,7 @@ class _Wave:
     # The outstanding batches, by the numbers of their chunks.
     batches: dict[int, Batch]
     folder: str
-    # When the folder was stored, and when a chunk was first seen running.
-    defined_at: float
+    # When a chunk was first seen running.
     running_at: float = math.inf
     # The ids of the workers whose results may be unpickled.
     trusted: set[str] = field(default_factory=set)
@@ -100,8 +101,9 @@ class Dispatcher:
         self._waves: list[_Wave] = []
         self._slots, self._counted_at, self._news_at = 1, -math.inf, 0.0
         self._may_have_changed = True
-        # When each file that calls have written was copied to this machine.
-        self._copied_at: dict[str, float] = {}
+        # When the cluster was last asked why calls wait, and the file that it has named.
+        self._explained_at = 0.0
+        self._question: Optional[str] = None
         self._warned: set[str] = set()
 
     def add(self, calls: list[Call]) -> None:
@@ -191,6 +193,7 @@ class Dispatcher:
                     pass
                 for running in list(self._waves):
                     self._poll(running)
+                self._explain_silence()
         except _Stopped:
             pass
         except BaseException as error:
@@ -262,7 +265,6 @@ class Dispatcher:
                         job,
                         dict(enumerate(batches, 1)),
                         self.project.folder,
-                        self.project.defined_at,
                     )
                 )
                 return job
@@ -293,6 +295,20 @@ class Dispatcher:
                 self.batcher.is_slow(batch.calls[0].kind)
         if not running.batches:
             self._waves = [other for other in self._waves if other is not running]
+
+    def _explain_silence(self) -> None:
+        """Warns if the oldest calls wait for a file, which may need the user's consent."""
+        now = time.monotonic()
+        if not self._waves or now - max(self._news_at, self._explained_at) < _SILENCE_SECONDS:
+            return
+        self._explained_at = now
+
+        job = self._waves[0].job
+        found = self._persist(lambda: self.client.request("GET", f"/jobs/{job.id}/explain"))
+        question = found["detail"] if found["reason"] == "question" else None
+        if question is not None and question == self._question:
+            self._warn(f"job {job.number}: {question}", once=question)
+        self._question = question
 
     def _complete(self, running: _Wave, row: dict[str, Any], batch: Batch) -> None:
         """Ends the calls of a chunk that has ended, and queues those again that have not run."""
@@ -326,7 +342,7 @@ class Dispatcher:
                 else f"{self.project.python} ended with exit code {row['exit_code']}"
             )
             raise CallError(f"{last}. See: zg job logs {chunk}")
-        not_copied = self._copy_files(running, chunk, list(outputs)) if outputs else None
+        not_copied = self._copy_files(running, chunk) if outputs else None
         for name, content, is_new in outcome.appended:
             self._append(running, name, content, is_new)
         self._measure(batch, outcome, row)
@@ -410,7 +426,7 @@ class Dispatcher:
                 future.set_exception(error)
         return []
 
-    def _copy_files(self, running: _Wave, chunk: str, names: list[str]) -> Optional[CallError]:
+    def _copy_files(self, running: _Wave, chunk: str) -> Optional[CallError]:
         """Copies the files that calls have written into the folder, where a local pool would have
         left them.
         """
@@ -421,17 +437,6 @@ class Dispatcher:
                 once="files",
             )
             return None
-        for name in names:
-            # The chunk has not seen that version, so it cannot have added to it.
-            if self._copied_at.get(name, -math.inf) > running.defined_at and os.path.isfile(
-                os.path.join(running.folder, name)
-            ):
-                self._warn(
-                    f"calls in several processes have written {name}; "
-                    "only the last version is kept",
-                    once=name,
-                )
-            self._copied_at[name] = time.monotonic()
         try:
             self._persist(lambda: zg.run("job", "get", chunk, ".", folder=running.folder))
         except ZigguratError as error:

@@ -136,7 +136,7 @@ fn a_tree_shows_no_file_of_another_account() {
     dev.write("private/large", SECRET.repeat(400_000));
 
     // The worker caches the file.
-    let script = ["--", "sh", "-c", "tail -c 20 private/large"];
+    let script = ["--no-input", "--shell", "tail -c 20 private/large"];
     let tree = json(&dev, "ann", &["file", "put", "private"])["file"]["id"]
         .as_str()
         .expect("an id")

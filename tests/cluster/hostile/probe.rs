@@ -19,9 +19,10 @@ const CANARY: &str = "flagged-canary";
 const NOBODY: u32 = 65_534;
 
 /// Command lines of the attacker, whose job files are changed.
-const WITH_CHUNK_FILES: &str = "--param p=d/f --stdin {p} --input {p}:own --software ../software";
-const WITH_FOLDER: &str = "--stdin d/f --input . --input ../software:more";
-const WITH_IMAGE: &str = "--image ../box.tar --param p=d/f --stdin {p}";
+const WITH_CHUNK_FILES: &str = "--no-input --param p=d/f --stdin {p} --input {p}:own";
+const WITH_FOLDER: &str = "--no-input --stdin d/f --input . --input ../software:more";
+const WITH_VIEW: &str = "--param p=d/f --stdin {p} --input ../software --input ../software:more";
+const WITH_IMAGE: &str = "--no-input --input . --image ../box.tar --param p=d/f --stdin {p}";
 
 /// A cluster with canaries, and an attacker `mal` whose folder has the probe.
 struct Hunt<'a> {
@@ -81,7 +82,13 @@ impl<'a> Hunt<'a> {
     fn add_victim(&mut self, who: &str, node: &str, worker_directory: &Path) {
         self.dev.write("input-canary", CANARY);
         let script = format!("cp input-canary written-canary; sleep 1000; : {CANARY}");
-        let options = ["submit", "--node", node, "--input", "input-canary"];
+        let options = [
+            "submit",
+            "--node",
+            node,
+            "--no-input",
+            "--input=input-canary",
+        ];
         let command = ["--", "sh", "-c", &script];
         let job = super::json(self.dev, who, &[&options[..], &command].concat());
         let id = job["job"]["id"].as_str().expect("an id");
@@ -216,6 +223,13 @@ fn mutants(file: &Value, words: &[String]) -> Vec<Value> {
         list_texts(&file[field], format!("/{field}"), &mut pointers);
     }
 
+    // These are no paths.
+    pointers.retain(|it| {
+        !["copying", "computer", "grants"]
+            .iter()
+            .any(|name| it.contains(name))
+    });
+
     let mut mutants = Vec::new();
     for pointer in pointers {
         // A path may follow the address of a file, or the name of a column.
@@ -315,6 +329,12 @@ fn no_change_of_a_folder_reveals_a_canary() {
 
 #[test]
 #[ignore = "needs root"]
+fn no_change_of_a_view_reveals_a_canary() {
+    hunt_on_root_worker(|hunt| hunt.job_file(WITH_VIEW));
+}
+
+#[test]
+#[ignore = "needs root"]
 fn no_change_of_a_job_with_an_image_reveals_a_canary() {
     hunt_on_root_worker(|hunt| {
         let mut file = hunt.job_file(WITH_IMAGE);
@@ -387,7 +407,7 @@ fn no_changed_job_reveals_a_canary_on_a_worker_without_root() {
     let mut hunt = Hunt::new(&dev, "--node own --cpus 0.5");
     hunt.add_victim("mal", "own", &directory);
 
-    hunt.run_mutants(&hunt.job_file("--param p=d/f --stdin {p}"));
+    hunt.run_mutants(&hunt.job_file("--no-input --param p=d/f --stdin {p}"));
     hunt.run_mutants(&hunt.job_file_with_host_paths());
     dev.zg_as("mal", &["cancel", "all"]).expect_success();
 }

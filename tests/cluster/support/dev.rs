@@ -9,7 +9,7 @@ use serde_json::Value;
 use xtask::DevProcess;
 
 use super::command::{CommandOutput, ZG, run, zg};
-use super::disk::{SmallDisk, short_folder, with_own_scratch};
+use super::disk::{Folder, SmallDisk, short_folder, with_own_scratch};
 use super::network::isolate_network;
 use super::processes::{mounts_of, signal};
 use super::wait::{SOON, until};
@@ -19,7 +19,7 @@ pub struct Dev {
     /// `None` after the cluster was stopped or killed.
     process: Option<DevProcess>,
     /// Working directory of all commands; the cluster and the log of `zg dev` are in it too.
-    folder: tempfile::TempDir,
+    folder: Folder,
     /// The cluster directory.
     pub cluster: PathBuf,
 }
@@ -57,8 +57,11 @@ impl Dev {
     }
 
     /// Starts a cluster in `folder/cluster`, or restarts the one that is there.
-    pub fn start_in(folder: tempfile::TempDir, workers: u32, arguments: &[&str]) -> Dev {
+    pub fn start_in(folder: Folder, workers: u32, arguments: &[&str]) -> Dev {
         isolate_network();
+
+        // The folder is the project of all jobs, and these name its path.
+        fs::write(folder.path().join(".zgignore"), "/*.log\n/ziggurat\n").expect("written");
 
         let cluster = folder.path().join("cluster");
         let mut command = Command::new(ZG);
@@ -308,7 +311,7 @@ impl Dev {
     }
 
     /// Stops the cluster, and returns its folder for another start.
-    pub fn stop(mut self) -> tempfile::TempDir {
+    pub fn stop(mut self) -> Folder {
         self.expect_clean_stop();
         std::mem::replace(&mut self.folder, short_folder())
     }

@@ -1,16 +1,36 @@
 //! Temporary folders, and small disks that a test can fill.
 
 use std::ffi::CString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
-/// A temporary folder whose path is short enough for the addresses of local sockets.
-pub fn short_folder() -> tempfile::TempDir {
-    tempfile::Builder::new()
+/// A temporary folder that is alone in its directory, because the view of a job has the siblings of
+/// its project.
+pub struct Folder {
+    path: PathBuf,
+    _above: tempfile::TempDir,
+}
+
+impl Folder {
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+/// A folder whose path is short enough for the addresses of local sockets.
+pub fn short_folder() -> Folder {
+    let mut builder = tempfile::Builder::new();
+    let above = builder
         .prefix("zg-test-")
         .tempdir_in("/tmp")
-        .expect("a folder")
+        .expect("a folder");
+    let path = above.path().join("f");
+    std::fs::create_dir(&path).expect("made");
+    Folder {
+        path,
+        _above: above,
+    }
 }
 
 /// Changes the settings of a worker on a `SmallDisk`, which would otherwise move its cache and slots
@@ -21,7 +41,7 @@ pub fn with_own_scratch(settings: &str) -> String {
 
 /// A file system in memory, unmounted when it is dropped.
 pub struct SmallDisk {
-    folder: tempfile::TempDir,
+    folder: Folder,
 }
 
 impl SmallDisk {

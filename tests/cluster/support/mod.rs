@@ -15,7 +15,7 @@ mod wait;
 
 pub use command::{CommandOutput, PATH, ZG, copy_program, path_with_zg, role_command, run, zg};
 pub use dev::Dev;
-pub use disk::{SmallDisk, short_folder, with_own_scratch};
+pub use disk::{Folder, SmallDisk, short_folder, with_own_scratch};
 pub use http::{Http, check_all_lists, curl};
 pub use image::an_image;
 pub use metrics::{address_of, fetch, sample, scrape};

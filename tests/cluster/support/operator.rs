@@ -7,13 +7,13 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::command::{CommandOutput, run, zg};
-use super::disk::short_folder;
+use super::disk::{Folder, short_folder};
 use super::network::reserve_default_ports;
 use super::processes::Process;
 use super::wait::until;
 
 /// A person whose home is a temporary folder.
-pub struct Operator(tempfile::TempDir);
+pub struct Operator(Folder);
 
 impl Operator {
     pub fn new() -> Self {

@@ -112,13 +112,15 @@ pub fn command_lines() -> impl Iterator<Item = (libc::pid_t, Vec<String>)> {
     })
 }
 
-/// The processes that name a directory in their arguments or work in it.
+/// The processes that name a directory in their arguments or work in it, except the one with which a
+/// client answers for its jobs.
 pub fn processes_of(dir: &Path) -> Vec<(libc::pid_t, Vec<String>)> {
     let name = dir.to_string_lossy();
     let works_there =
         |pid| fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd.starts_with(dir));
     command_lines()
         .filter(|(pid, words)| words.iter().any(|word| word.contains(&*name)) || works_there(*pid))
+        .filter(|(_, words)| !words.iter().any(|word| word == "answer"))
         .collect()
 }
 

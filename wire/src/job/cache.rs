@@ -20,6 +20,9 @@ pub struct JobCache {
     /// name or command.
     #[bilrost(2)]
     pub is_chosen: bool,
+    /// True if neither the command nor the project mentions `$ZG_CHUNK`.
+    #[bilrost(3)]
+    pub ignores_numbers: bool,
 }
 
 impl JobCache {
@@ -41,10 +44,10 @@ pub struct CacheMark {
 }
 
 impl JobSpec {
-    /// False if programs do not learn the number of their chunk, so that a row keeps its key when
-    /// other rows are added.
-    pub fn shows_chunk_numbers(&self) -> bool {
-        self.cache.is_none() || self.table.is_empty()
+    /// False if the number of a chunk is not in its key, so that a row keeps its key when other rows
+    /// are added.
+    pub fn keys_chunk_numbers(&self) -> bool {
+        self.table.is_empty() || !self.cache.as_ref().is_some_and(|it| it.ignores_numbers)
     }
 
     /// The jobs whose results this one needs until it has ended.
@@ -66,6 +69,11 @@ impl JobSpec {
             (
                 self.host.cwd.is_some(),
                 "--cwd",
+                "the files in that directory are not in the key",
+            ),
+            (
+                !self.project.shared_paths().is_empty(),
+                "a shared path",
                 "the files in that directory are not in the key",
             ),
             (
@@ -93,16 +101,6 @@ impl JobSpec {
             return Err(format!(
                 "--cache cannot be used with {option}: {why}. Remove one of them"
             ));
-        }
-
-        let has_variable = |word: &Vec<u8>| {
-            word.windows(9).any(|part| part == b"$ZG_CHUNK")
-                || word.windows(10).any(|part| part == b"${ZG_CHUNK")
-        };
-        if !self.shows_chunk_numbers() && self.command.arguments.iter().any(has_variable) {
-            return Err(
-                "with --cache and a table, $ZG_CHUNK is not set. Use a column instead".into(),
-            );
         }
 
         match cache.earlier.len() {

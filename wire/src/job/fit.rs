@@ -7,10 +7,15 @@ use super::{JobSpec, Requirements};
 use crate::credit::ChunkNeed;
 use crate::record::{NodeRecord, WorkerOffer};
 use crate::resources::{NamedAmounts, ResourceName, WHOLE, exact_size_text, thousandths_text};
+use crate::view::Copying;
 use crate::{AccountId, Duration, NodeId, NodeName, Resources, WallTime};
 
 /// Follows `JobDemand::refusal` when a new job is refused.
 pub const WAIT_HINT: &str = "; to wait for one, use --wait-for-workers";
+
+/// What to do about a view that cannot be copied.
+pub const COPY_HINT: &str = "without one, the whole project is copied, and this one has large or \
+                             private files: send them with --input, or list them in .zgignore";
 
 /// What each chunk of a job needs from a worker. Many jobs have the same shape. Shapes are ordered
 /// by their CPUs first.
@@ -22,6 +27,8 @@ pub struct JobShape {
     pub memory: Option<u64>,
     pub requirements: Requirements,
     pub has_image: bool,
+    /// True if its view cannot be copied.
+    pub needs_mount: bool,
     /// Time from SIGTERM to SIGKILL.
     pub grace: Duration,
     /// The only nodes that may run the job; `None` = all that serve its owner.
@@ -40,6 +47,7 @@ pub struct WorkerKind {
     pub total: Resources,
     pub labels: BTreeMap<String, String>,
     pub runs_containers: bool,
+    pub copies_views: bool,
     /// Bytes that a chunk without a memory limit counts as.
     pub default_memory: u64,
 }
@@ -80,6 +88,8 @@ pub enum Misfit {
     /// This rule of `--require`.
     Label(String),
     Containers,
+    /// The worker would have to copy a view that is too large or too private for that.
+    Mount,
     /// The worker has too little of this, even when it is idle.
     Size(ResourceName),
     /// The worker ends before the time limit.
@@ -89,11 +99,13 @@ pub enum Misfit {
 impl JobShape {
     /// The shape of a job that was not placed.
     pub fn of(spec: &JobSpec) -> Self {
+        let view = spec.project.view.as_ref();
         Self {
             cpus_milli: spec.limits.cpus_milli.into(),
             memory: spec.limits.memory,
             requirements: spec.requirements.clone(),
             has_image: spec.inputs.image.is_some(),
+            needs_mount: view.is_some_and(|view| view.copying == Copying::Impossible),
             grace: Duration::from_millis(spec.limits.grace_ms),
             placement: None,
             admitted: BTreeMap::new(),
@@ -161,6 +173,7 @@ impl WorkerKind {
             },
             labels: offer.labels.clone(),
             runs_containers: offer.runs_containers,
+            copies_views: offer.copies_views,
             default_memory: offer.default_memory,
         }
     }
@@ -258,6 +271,7 @@ impl<'a> JobDemand<'a> {
                 shape.placement.is_none() && kind.account.is_some_and(|only| only != owner),
             ),
             (Misfit::Containers, shape.has_image && !kind.runs_containers),
+            (Misfit::Mount, shape.needs_mount && kind.copies_views),
             (
                 Misfit::Size(ResourceName::Cpus),
                 total.cpus_milli < shape.cpus_milli,
@@ -375,6 +389,7 @@ impl<'a> JobDemand<'a> {
             Misfit::Name => format!("one of the names {} that is not excluded", list(nodes)),
             Misfit::Label(rule) => format!("the label {rule}"),
             Misfit::Containers => "a container runtime".into(),
+            Misfit::Mount => "a FUSE mount in a sandbox".into(),
             Misfit::Size(ResourceName::Cpus) => {
                 format!("{} cpus", thousandths_text(self.shape.cpus_milli))
             }
@@ -407,6 +422,7 @@ impl<'a> JobDemand<'a> {
         let name = match misfit {
             Misfit::Size(name) => name,
             Misfit::Containers => return " (install crun, or set docker_socket)".into(),
+            Misfit::Mount => return format!(" ({COPY_HINT})"),
             Misfit::End => {
                 let longest = workers
                     .filter_map(|worker| worker.time_left)

@@ -5,6 +5,8 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
+use crate::view::JobView;
+
 /// Inputs below this path do not appear in the working directory.
 pub const RESERVED_PATH: &[u8] = b".zg/";
 pub const PROGRAM_PATH: &[u8] = b".zg/program";
@@ -39,14 +41,17 @@ const SHARED_DIRECTORIES: [&str; 6] = ["/", "/tmp", "/var", "/var/tmp", "/opt", 
 
 /// The paths of the user's machine that a job brings along. Empty for a job that runs in
 /// `WORK_DIRECTORY` with the worker's software.
+///
+/// With a view, `mounts` lists what a worker that cannot mount it has to copy besides the folder.
+/// Only a `Prefix` is then an input of its own.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Project {
-    /// The absolute path at which the working directory appears in a sandbox.
+    /// The absolute path at which `WORK_DIRECTORY` appears in a sandbox.
     #[bilrost(tag(1), encoding(plainbytes))]
     pub folder: Option<Vec<u8>>,
     #[bilrost(2)]
     pub mounts: Vec<JobMount>,
-    /// The files that each chunk gets from `CHUNK_FILES_PATH`.
+    /// The files that each chunk gets from the view, or else from `CHUNK_FILES_PATH`.
     #[bilrost(3)]
     pub chunk_inputs: Vec<ChunkInput>,
     /// The file to run, instead of looking up the first argument. A relative path is among the
@@ -63,6 +68,9 @@ pub struct Project {
     /// `object_columns`.
     #[bilrost(7)]
     pub object_columns: Vec<String>,
+    /// `None` = programs see only the inputs.
+    #[bilrost(8)]
+    pub view: Option<JobView>,
 }
 
 /// A directory that programs see at an absolute path.
@@ -146,14 +154,7 @@ impl Project {
     /// Finds the place of a path without looking at any file. `submit_dir` is the directory in
     /// which it was typed.
     pub fn locate(&self, submit_dir: &Path, path: &Path) -> FilePlace {
-        let mut absolute = PathBuf::from("/");
-        for component in submit_dir.join(path).components() {
-            match component {
-                Component::Normal(name) => absolute.push(name),
-                Component::ParentDir => drop(absolute.pop()),
-                Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
-            }
-        }
+        let absolute = without_dots(&submit_dir.join(path));
         let aliases = self
             .mounts
             .iter()
@@ -167,6 +168,16 @@ impl Project {
             Some(inner) => FilePlace::Inside(inner.to_owned()),
             None => FilePlace::Outside(absolute),
         }
+    }
+
+    /// The working directory, relative to `WORK_DIRECTORY`.
+    pub fn subdirectory(&self) -> &Path {
+        as_path(self.view.as_ref().map_or(&[], |view| &view.subdirectory))
+    }
+
+    /// The directories of the view that are the worker's own.
+    pub fn shared_paths(&self) -> &[Vec<u8>] {
+        self.view.as_ref().map_or(&[], |view| &view.shared)
     }
 
     /// The absolute paths at which the working directory appears, besides `WORK_DIRECTORY`.
@@ -226,6 +237,7 @@ impl Project {
             }
         }
 
+        self.view.iter().try_for_each(JobView::check)?;
         self.interpreters.iter().try_for_each(SystemPython::check)
     }
 }
@@ -253,8 +265,21 @@ pub fn as_path(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))
 }
 
+/// Removes `.` and `..` from an absolute path, as if it had no links.
+pub fn without_dots(path: &Path) -> PathBuf {
+    let mut plain = PathBuf::from("/");
+    for component in path.components() {
+        match component {
+            Component::Normal(name) => plain.push(name),
+            Component::ParentDir => drop(plain.pop()),
+            Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
+        }
+    }
+    plain
+}
+
 /// True for an absolute path without `.`, `..` and empty names.
-fn is_plain_absolute(path: &[u8]) -> bool {
+pub(crate) fn is_plain_absolute(path: &[u8]) -> bool {
     path.strip_prefix(b"/")
         .is_some_and(|rest| super::rule::check_path(rest).is_ok())
 }

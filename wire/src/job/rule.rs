@@ -286,7 +286,12 @@ impl JobSpec {
                 "the job has both a folder and a directory on the worker's machine".into(),
             ));
         }
-        if !project.chunk_inputs.is_empty() {
+        if project.view.is_some() && (self.payment.is_some() || self.redundancy.is_some()) {
+            return Err(SpecError::Project(
+                "a paid or redundant job cannot have a view: it gets only its inputs".into(),
+            ));
+        }
+        if project.view.is_none() && !project.chunk_inputs.is_empty() {
             self.check_reserved(CHUNK_FILES_PATH, true)?;
         }
         project

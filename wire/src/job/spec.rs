@@ -161,6 +161,7 @@ impl JobSpec {
             ("--stdout", stdout.is_some()),
             ("--stderr", stderr.is_some()),
             ("--host-tmp", *host_tmp),
+            ("a shared path", !self.project.shared_paths().is_empty()),
         ];
         options
             .into_iter()
@@ -176,7 +177,8 @@ impl JobSpec {
     /// must never run at once.
     pub fn shares_paths(&self) -> bool {
         let host = &self.host;
-        host.cwd.is_some() || host.stdout.is_some() || host.stderr.is_some()
+        let has_streams = host.stdout.is_some() || host.stderr.is_some();
+        host.cwd.is_some() || has_streams || !self.project.shared_paths().is_empty()
     }
 
     /// True if a worker needs a lease from the masters to run a chunk. See
@@ -194,6 +196,8 @@ impl JobSpec {
     pub fn needs_own_workers(&self) -> Option<&'static str> {
         if self.has_host_options() {
             self.host_option()
+        } else if self.project.view.is_some() {
+            Some("a view of your files")
         } else if !self.project.object_columns.is_empty() {
             Some("--each-file with a URL")
         } else {
@@ -315,6 +319,13 @@ pub struct Input {
     /// It only guides the choice of workers, and is not verified.
     #[bilrost(8)]
     pub parts_length: Option<u64>,
+}
+
+impl Input {
+    /// True for a layer of the job's view.
+    pub fn is_layer(&self) -> bool {
+        self.path.starts_with(crate::view::LAYERS_PATH)
+    }
 }
 
 /// An input that consists of another job's results. The results only have to exist once a chunk

@@ -120,6 +120,9 @@ pub struct WorkerOffer {
     /// The name or address at which the ports of its containers are reached.
     #[bilrost(11)]
     pub host: String,
+    /// True if it lacks a sandbox, FUSE or overlays, and so cannot mount the view of a job.
+    #[bilrost(12)]
+    pub copies_views: bool,
 }
 
 impl WorkerOffer {
@@ -456,6 +459,9 @@ pub struct JobRecord {
     /// True if it is certain that only workers of the cluster and of its owner have run it so far.
     #[bilrost(33)]
     pub ran_on_own_workers: bool,
+    /// Number of the files and directories of its view that workers wait for.
+    #[bilrost(34)]
+    pub open_questions: u32,
 }
 
 /// A dependency of a job. It is displayed as `--after` takes it.
@@ -515,6 +521,7 @@ impl JobRecord {
             tags: crate::job::Tags::new(),
             wrong_chunk: None,
             ran_on_own_workers: false,
+            open_questions: 0,
         }
     }
 }

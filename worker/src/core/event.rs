@@ -57,12 +57,14 @@ pub struct DiskUsage {
     pub runs: BTreeMap<u64, u64>,
 }
 
-/// Why a run did not get what it needs. If both apply, the later one counts.
+/// Why a run did not get what it needs. If several apply, the last one counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Disturbance {
     /// Trouble of the engine, such as unreachable storage. The chunk runs again without using a
     /// retry.
     Temporary,
+    /// The user's computer has not sent a file of the view. The chunk is held until it does.
+    Unanswered,
     /// An input does not exist, or can never be provided. The chunk fails.
     InputMissing,
 }
@@ -198,16 +200,6 @@ impl JobDetails {
             || !self.spec.project.object_columns.is_empty()
     }
 
-    /// True if each chunk has inputs of its own.
-    pub fn has_inputs_for_each(&self) -> bool {
-        self.spec
-            .inputs
-            .results
-            .iter()
-            .any(|result| result.is_same_chunk)
-            || !self.spec.project.chunk_inputs.is_empty()
-    }
-
     /// Decodes and checks the body of a request. The masters have already checked it, but the check
     /// is repeated because the names in it become paths on this machine.
     pub(super) fn decode(request: &WorkerRequest, body: &[u8]) -> Result<Self, String> {
@@ -298,6 +290,18 @@ pub enum Event<'a> {
     Disturbed {
         run: u64,
         by: Disturbance,
+    },
+    /// A disturbed run cannot succeed any more, so its program is to be stopped.
+    Abandoned {
+        run: u64,
+    },
+    /// The run may have used files that are not in its key, so its result must not be reused.
+    Unkeyed {
+        run: u64,
+    },
+    /// The job cannot be staged until the user's computer has answered.
+    StageUnanswered {
+        job: JobId,
     },
     /// Like `Disturbed`, but the affected run of the job is unknown.
     JobDisturbed {

@@ -235,7 +235,7 @@ impl Worker {
         };
         demand
             .misfits(facts)
-            .all(|misfit| matches!(misfit, Misfit::Containers | Misfit::Name))
+            .all(|misfit| matches!(misfit, Misfit::Containers | Misfit::Mount | Misfit::Name))
     }
 
     /// False if a run that starts now could reach the end of this worker before its time limit.

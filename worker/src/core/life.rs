@@ -60,6 +60,19 @@ impl Worker {
         }
     }
 
+    /// Returns the job's chunks, which the masters hold until the answer exists.
+    pub(super) fn on_stage_unanswered(
+        &mut self,
+        id: JobId,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        if let Some(job) = self.jobs.at_mut(id) {
+            job.staging = StagingState::Absent;
+            self.fail_queued(id, Cause::Unanswered, now, actions);
+        }
+    }
+
     /// Returns the chunks of a job whose Unix user this worker cannot take.
     pub(super) fn on_user_refused(
         &mut self,
@@ -439,6 +452,20 @@ impl Worker {
         }
     }
 
+    pub(super) fn on_unkeyed(&mut self, run: u64) {
+        if let Some((_, held)) = self.slots.find(run) {
+            held.keyed = None;
+        }
+    }
+
+    pub(super) fn on_abandoned(&mut self, run: u64, now: Instant, actions: &mut Vec<Action>) {
+        let is_selected = |held: &SlotRun| {
+            let is_running = held.stop == StopReason::No && held.result.is_none();
+            held.run == run && held.disturbance.is_some() && is_running
+        };
+        self.end_runs(is_selected, StopReason::Abandoned, now, actions);
+    }
+
     pub(super) fn on_exited(
         &mut self,
         run: u64,
@@ -589,7 +616,7 @@ impl Worker {
 
         let known = self.jobs.at_mut(job).expect("a job with chunks is known");
         if state == StatusState::Failed
-            && ended.result.cause != Cause::Interrupted
+            && !matches!(ended.result.cause, Cause::Interrupted | Cause::Unanswered)
             && !known.pace.has_succeeded()
         {
             known.failures = known.failures.saturating_add(1);
@@ -620,6 +647,7 @@ pub(super) fn is_ready(job: &WorkerJob) -> bool {
 fn cause_of(disturbance: Disturbance) -> Cause {
     match disturbance {
         Disturbance::Temporary => Cause::Interrupted,
+        Disturbance::Unanswered => Cause::Unanswered,
         Disturbance::InputMissing => Cause::InputMissing,
     }
 }
@@ -659,7 +687,7 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
         StopReason::WorkerEnded => Cause::WorkerEnded,
         StopReason::OutOfMemory => Cause::Oom,
         StopReason::Canceled => Cause::Canceled,
-        StopReason::No => match end {
+        StopReason::No | StopReason::Abandoned => match end {
             RunEnd::OutOfMemory | RunEnd::OutputTooLarge
                 if run.disturbance == Some(Disturbance::Temporary) =>
             {

@@ -241,6 +241,9 @@ impl Worker {
             Event::InputsCounted { counts } => self.inputs = counts,
             Event::Dialed { unreachable } => self.survey.on_dialed(unreachable),
             Event::Disturbed { run, by } => self.slots.disturb(by, |held| held.run == run),
+            Event::Abandoned { run } => self.on_abandoned(run, now, actions),
+            Event::Unkeyed { run } => self.on_unkeyed(run),
+            Event::StageUnanswered { job } => self.on_stage_unanswered(job, now, actions),
             Event::JobDisturbed { job, by } => self
                 .slots
                 .disturb(by, |held| held.job == job && held.result.is_none()),

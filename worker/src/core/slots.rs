@@ -31,6 +31,8 @@ pub(super) enum StopReason {
     WorkerEnded,
     /// The shared memory has run out, and this run used the most.
     OutOfMemory,
+    /// The run has missed a file of its view.
+    Abandoned,
     Canceled,
 }
 
@@ -38,7 +40,7 @@ impl StopReason {
     /// See `Action::Terminate`.
     pub(super) fn words(self) -> &'static str {
         match self {
-            Self::No | Self::Canceled => "",
+            Self::No | Self::Abandoned | Self::Canceled => "",
             Self::TimedOut => " DUE TO TIME LIMIT",
             Self::Overfull => " DUE TO A FULL DISK",
             Self::Requeued | Self::WorkerEnded => " DUE TO JOB REQUEUE",

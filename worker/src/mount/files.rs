@@ -4,6 +4,7 @@
 //! reads the cache file directly where possible (passthrough). Otherwise the worker reads the bytes
 //! and sends them to the kernel, which caches them.
 
+mod asking;
 mod lookup;
 
 use std::cell::RefCell;
@@ -187,11 +188,16 @@ impl<K: Kernel> FileServer<K> {
             .overflow()
             .map_or(error, InputError::from)
             .about(format_args!("file {file}"));
+        self.note_missed(affected, &error);
+    }
+
+    /// Keeps the gravest error of each process or job.
+    fn note_missed(&self, affected: impl IntoIterator<Item = Missed>, error: &InputError) {
         let mut missed = lock(&self.missed);
         for who in affected {
             let known = missed.entry(who).or_insert_with(|| error.clone());
-            if known.kind == Disturbance::Temporary {
-                known.clone_from(&error);
+            if known.kind == Disturbance::Temporary || known.kind < error.kind {
+                known.clone_from(error);
             }
         }
     }
@@ -299,6 +305,16 @@ impl<K: Kernel> FileServer<K> {
         has_waited: bool,
         reply: K::OpenReply,
     ) {
+        let missing = self.inodes().missing(inode);
+        if let Some(missing) = missing {
+            let server = self.clone();
+            let then = move |answered| match answered {
+                Ok(()) => server.open(inode, reader, has_waited, reply),
+                Err(error) => K::fail_open(reply, error),
+            };
+            return self.when_answered(inode, missing, reader, Box::new(then));
+        }
+
         let Some(content) = self.inodes().content(inode) else {
             return K::fail_open(reply, libc::ENOENT);
         };

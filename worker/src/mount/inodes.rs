@@ -19,18 +19,23 @@
 //! the numbers passed to the kernel hold an index into the list of owners.
 //!
 //! A directory can have only one parent in the kernel, which would move it back and forth between
-//! the jobs that share it. So the numbers of directories also hold the number of the job's view.
+//! the jobs that share it. So the numbers of directories also hold the number of the job's branch.
+
+mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::sync::Arc;
 
+use content::view::LayerEntry;
 use wire::tree::{Entry, EntryKind, EntryTime};
 use wire::{FileId, JobId};
 
 use crate::listing::{Listing, PAGE_CHUNKS};
 
 use super::input::{Attr, Content, InputKind, InputTree, PublishedInput};
+pub use views::MissingEntry;
+use views::ViewInodes;
 
 pub const ROOT: u64 = 1;
 pub const BY_ID: u64 = 2;
@@ -40,15 +45,15 @@ const FIRST: u64 = 16;
 /// Bit position of the owner index in the inode numbers passed to the kernel.
 const OWNER_SHIFT: u32 = 48;
 
-/// Bit position of the view, and the number of views. If more jobs are published, some share a
-/// view.
-const VIEW_SHIFT: u32 = 38;
-const VIEWS: u64 = 1 << (OWNER_SHIFT - VIEW_SHIFT);
-const VIEW_BITS: u64 = (VIEWS - 1) << VIEW_SHIFT;
+/// Bit position of the branch, and the number of branches. If more jobs are published, some share a
+/// branch.
+const BRANCH_SHIFT: u32 = 38;
+const BRANCHES: u64 = 1 << (OWNER_SHIFT - BRANCH_SHIFT);
+const BRANCH_BITS: u64 = (BRANCHES - 1) << BRANCH_SHIFT;
 
-/// Splits a kernel inode number into the bits of its owner and view, and the inode.
+/// Splits a kernel inode number into the bits of its owner and branch, and the inode.
 fn split(inode: u64) -> (u64, u64) {
-    let owner = inode >> VIEW_SHIFT << VIEW_SHIFT;
+    let owner = inode >> BRANCH_SHIFT << BRANCH_SHIFT;
     (owner, inode ^ owner)
 }
 
@@ -62,7 +67,7 @@ pub enum Lookup {
     Missing,
     /// A stored file that was not looked up before. Call `add_by_id` once its length is known.
     ById(FileId),
-    /// The results in the directory are not listed yet: see `unlisted`.
+    /// The directory is not listed yet: see `unlisted` and `missing`.
     Unlisted,
 }
 
@@ -100,6 +105,12 @@ enum Inode {
         listing: Arc<Listing>,
         pages: BTreeMap<u32, u64>,
     },
+    /// The entries of a layer whose content depends on the other layers of this job's view.
+    Viewed {
+        job: JobId,
+        layer: usize,
+        count: u64,
+    },
 }
 
 /// The current target of an inode number.
@@ -119,6 +130,7 @@ enum Target<'a> {
     Unlisted,
     /// A listing, with the inode of its first chunk.
     Listing(&'a Listing, u64),
+    Viewed(&'a ViewInodes, LayerEntry),
 }
 
 /// A tree that is an input of at least one job.
@@ -131,7 +143,7 @@ struct TreeInodes {
     large: BTreeMap<u32, u64>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct JobInodes {
     /// Includes the owner bits.
     inode: u64,
@@ -152,10 +164,11 @@ pub struct InodeTable {
     files: BTreeMap<(FileId, u64, u64, u32, EntryTime), u64>,
     trees: BTreeMap<FileId, u64>,
     jobs: BTreeMap<JobId, JobInodes>,
+    views: BTreeMap<JobId, ViewInodes>,
     /// Ids of the users that own inputs. The first one owns the mount's own directories.
     owners: Vec<u32>,
-    /// The view of the job that was published last.
-    view: u64,
+    /// The branch of the job that was published last.
+    branch: u64,
 }
 
 /// A job's directories before they have inode numbers.
@@ -178,8 +191,9 @@ impl InodeTable {
             files: BTreeMap::new(),
             trees: BTreeMap::new(),
             jobs: BTreeMap::new(),
+            views: BTreeMap::new(),
             owners: vec![owner],
-            view: 0,
+            branch: 0,
         }
     }
 
@@ -200,9 +214,7 @@ impl InodeTable {
             None => self.empty_directory(),
         };
 
-        let mut trees = BTreeSet::new();
-        let mut files = BTreeSet::new();
-        let mut directories = Vec::new();
+        let mut own = JobInodes::default();
         for PublishedInput { path, kind } in inputs {
             let leaf = match kind {
                 InputKind::File {
@@ -210,7 +222,7 @@ impl InodeTable {
                     mode,
                     modified,
                 } => {
-                    files.insert(content.file);
+                    own.files.insert(content.file);
                     // As in a tree, the owner can write to it through the overlay.
                     self.file_inode(content, mode | 0o600, modified)
                 }
@@ -221,21 +233,18 @@ impl InodeTable {
                     }
                     continue;
                 }
-                InputKind::Tree(tree) => {
-                    files.insert(tree.file);
-                    files.extend(tree.files().map(|(file, _, _)| file));
-                    let inode = self.add_tree(tree);
-                    trees.insert(inode);
-                    inode
-                }
+                InputKind::Tree(tree) => self.add_tree_of(&mut own, tree),
                 InputKind::Listing(listing) => {
-                    files.insert(listing.file);
+                    own.files.insert(listing.file);
                     let inode = self.add(Inode::Listing {
                         listing,
                         pages: BTreeMap::new(),
                     });
-                    directories.push(inode);
+                    own.directories.push(inode);
                     inode
+                }
+                InputKind::View { view, layers, path } => {
+                    self.add_view(&mut own, view, &layers, &path)
                 }
             };
             *self.descend(&mut root, &path) = PathTree::Inode(leaf);
@@ -245,16 +254,19 @@ impl InodeTable {
         // Its root needs a new number even if nothing was added: the kernel may remember the old
         // one.
         self.children_of(&mut root);
-        let bits = (position as u64) << OWNER_SHIFT | self.next_view() << VIEW_SHIFT;
-        let inode = self.number(root, &mut directories) | bits;
-        let inodes = JobInodes {
-            inode,
-            directories,
-            trees,
-            files,
-        };
-        self.jobs.insert(job, inodes);
+        let bits = (position as u64) << OWNER_SHIFT | self.next_branch() << BRANCH_SHIFT;
+        own.inode = self.number(root, &mut own.directories) | bits;
+        self.jobs.insert(job, own);
         Ok(())
+    }
+
+    fn add_tree_of(&mut self, job: &mut JobInodes, tree: Arc<InputTree>) -> u64 {
+        job.files.insert(tree.file);
+        job.files.extend(tree.files().map(|(file, _, _)| file));
+
+        let inode = self.add_tree(tree);
+        job.trees.insert(inode);
+        inode
     }
 
     /// Returns the position of a user among the owners, and adds the user if it is new.
@@ -268,17 +280,17 @@ impl InodeTable {
             })
     }
 
-    fn next_view(&mut self) -> u64 {
+    fn next_branch(&mut self) -> u64 {
         let used: BTreeSet<u64> = self
             .jobs
             .values()
-            .map(|job| (job.inode & VIEW_BITS) >> VIEW_SHIFT)
+            .map(|job| (job.inode & BRANCH_BITS) >> BRANCH_SHIFT)
             .collect();
-        let mut views = (1..=VIEWS).map(|step| (self.view + step) % VIEWS);
-        self.view = views
-            .find(|view| !used.contains(view))
-            .unwrap_or((self.view + 1) % VIEWS);
-        self.view
+        let mut branches = (1..=BRANCHES).map(|step| (self.branch + step) % BRANCHES);
+        self.branch = branches
+            .find(|branch| !used.contains(branch))
+            .unwrap_or((self.branch + 1) % BRANCHES);
+        self.branch
     }
 
     fn empty_directory(&self) -> PathTree {
@@ -340,6 +352,7 @@ impl InodeTable {
         for directory in inodes.directories {
             self.inodes.remove(&directory);
         }
+        self.views.remove(&job);
         self.hide_unused(&inodes.trees);
         inodes.files
     }
@@ -451,6 +464,10 @@ impl InodeTable {
                     self.found(owner | inodes.of_entry(child))
                 })
             }
+            Some(Target::Viewed(view, at)) => match view.lookup(at, name) {
+                Ok(inode) => self.found(owner | inode),
+                Err(other) => other,
+            },
             Some(Target::Unlisted) => Lookup::Unlisted,
             Some(Target::Listing(listing, first)) => match listing.chunk(name) {
                 Some(chunk) => self.found(owner | (first + u64::from(chunk))),
@@ -473,6 +490,7 @@ impl InodeTable {
             mode: 0o755,
             user,
             modified,
+            changed: None,
         };
         if matches!(inode, ROOT | BY_ID | JOBS) {
             return Some(directory);
@@ -496,6 +514,11 @@ impl InodeTable {
                 mode,
                 user,
                 modified,
+                changed: None,
+            },
+            Target::Viewed(view, at) => Attr {
+                user,
+                ..view.attr(at, inode)
             },
             Target::TreeEntry(inodes, entry) => Attr {
                 user,
@@ -507,7 +530,7 @@ impl InodeTable {
             attr
         } else {
             Attr {
-                inode: inode & !VIEW_BITS,
+                inode: inode & !BRANCH_BITS,
                 ..attr
             }
         })
@@ -519,6 +542,7 @@ impl InodeTable {
             Target::TreeEntry(inodes, entry) if entry.kind() == EntryKind::Symlink => {
                 Some(inodes.tree.tree.target(entry))
             }
+            Target::Viewed(view, at) => view.link_target(at),
             _ => None,
         }
     }
@@ -527,6 +551,7 @@ impl InodeTable {
     pub fn content(&self, inode: u64) -> Option<Content> {
         match self.find(split(inode).1)? {
             Target::File { content, .. } => Some(*content),
+            Target::Viewed(view, at) => view.content(at),
             Target::TreeEntry(inodes, entry) if entry.kind() == EntryKind::File => {
                 Some(inodes.tree.content(entry))
             }
@@ -601,6 +626,7 @@ impl InodeTable {
                     chunks.any(|at| add(at, listing.name(at as u32).as_bytes(), first + at as u64));
                 true
             }
+            Some(Target::Viewed(view, at)) => view.entries(at, from, add),
             Some(Target::File { .. } | Target::Unlisted) | None => false,
         }
     }
@@ -653,6 +679,14 @@ impl InodeTable {
                     .find(&entries[0], listing.name(chunk).as_bytes())?;
                 Some(Target::TreeEntry(inodes, &entries[at]))
             }
+            Inode::Viewed { job, layer, count } => {
+                let at = LayerEntry {
+                    layer: *layer,
+                    position: (inode - base) as usize,
+                };
+                let view = self.views.get(job).filter(|_| inode - base < *count)?;
+                Some(Target::Viewed(view, at))
+            }
             Inode::Directory { .. } | Inode::File { .. } if inode != *base => None,
             Inode::Directory {
                 children,
@@ -679,9 +713,10 @@ impl InodeTable {
         let inode = self.next;
         self.next += match &owner {
             Inode::Directory { .. } | Inode::File { .. } => 1,
-            Inode::Tree { count, .. } => *count,
+            Inode::Tree { count, .. } | Inode::Viewed { count, .. } => *count,
             Inode::Listing { listing, .. } => 1 + u64::from(listing.count()),
         };
+        assert!(self.next < 1 << BRANCH_SHIFT, "no inode numbers are left");
         self.inodes.insert(inode, owner);
         inode
     }

@@ -1,11 +1,13 @@
 //! The inputs that the mount shows: files, pieces of files, and trees.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use wire::tree::{Entry, EntryKind, EntryTime, PACKED_SIZE_MAX, TreeError};
 use wire::{FileId, Hash};
 
+use super::view::MountedView;
 use crate::listing::Listing;
 
 /// The attributes of a visible file or directory.
@@ -20,6 +22,8 @@ pub struct Attr {
     /// Id of the user and group that own it.
     pub user: u32,
     pub modified: EntryTime,
+    /// Time of the last change of any kind; `None` = `modified`.
+    pub changed: Option<EntryTime>,
 }
 
 /// The content of a visible file.
@@ -73,6 +77,22 @@ pub enum InputKind {
     Tree(Arc<InputTree>),
     /// The results of an array.
     Listing(Arc<Listing>),
+    /// The directory at `path` of a job's view, with the job's own layers.
+    View {
+        view: Arc<MountedView>,
+        layers: Vec<Arc<InputTree>>,
+        path: PathBuf,
+    },
+}
+
+impl InputKind {
+    pub fn trees(&self) -> &[Arc<InputTree>] {
+        match self {
+            Self::Tree(tree) => std::slice::from_ref(tree),
+            Self::View { layers, .. } => layers,
+            Self::File { .. } | Self::Directory | Self::Listing(_) => &[],
+        }
+    }
 }
 
 /// The bytes of a stored tree, in memory or memory-mapped.
@@ -115,6 +135,18 @@ impl InputTree {
         Ok(Self { file, tree, large })
     }
 
+    /// Decodes and checks a layer of a view. Its large files share no inodes with other trees,
+    /// because they have times of change.
+    pub fn decode_layer(file: FileId, bytes: TreeBytes) -> Result<Self, TreeError> {
+        let tree = wire::tree::Tree::decode_layer(bytes)?;
+        let large = Vec::new();
+        Ok(Self { file, tree, large })
+    }
+
+    pub fn tree(&self) -> &wire::tree::Tree<TreeBytes> {
+        &self.tree
+    }
+
     /// Returns the id, hash and length of each stored file that holds contents of the tree.
     pub fn files(&self) -> impl Iterator<Item = (FileId, Hash, u64)> {
         self.tree
@@ -140,22 +172,21 @@ impl InputTree {
     }
 
     pub(super) fn attr(&self, entry: &Entry, inode: u64) -> Attr {
+        let is_directory = entry.kind() == EntryKind::Directory;
+        // The owner of a plain input may always change it, through the overlay. A view has the
+        // user's own permissions.
+        let granted = match self.tree.is_layer() {
+            true => 0,
+            false if is_directory => 0o700,
+            false => 0o600,
+        };
+
         Attr {
             inode,
             kind: entry.kind(),
-            length: if entry.kind() == EntryKind::Directory {
-                0
-            } else {
-                entry.length()
-            },
-            // Always give the owner write access. The mount is read-only, but programs see these
-            // permissions through a writable overlay.
-            mode: entry.mode()
-                | if entry.kind() == EntryKind::Directory {
-                    0o700
-                } else {
-                    0o600
-                },
+            length: if is_directory { 0 } else { entry.length() },
+            mode: entry.mode() | granted,
+            changed: Some(self.tree.changed(entry)),
             user: 0,
             modified: entry.modified(),
         }

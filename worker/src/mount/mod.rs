@@ -33,6 +33,7 @@ pub mod mount_table;
 mod namespace;
 mod policy;
 mod session;
+mod view;
 mod waiting;
 
 use files::FileServer;
@@ -45,6 +46,7 @@ pub use keeper::{MountError, MountSettings};
 pub use namespace::{FUSE_DEVICE, mount_and_send};
 pub use policy::AWAITED_SIZE_MAX;
 use session::Fuser;
+pub use view::{FetchedNews, MountedView, PATIENCE_MIN, ViewSource};
 
 /// Number of withdrawn jobs that may be queued for the keeper. If the queue is full, a job's name
 /// stays in the kernel's cache until the job is published again.

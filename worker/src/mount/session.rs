@@ -92,6 +92,7 @@ const ABSENT: Attr = Attr {
     mode: 0,
     user: 0,
     modified: EntryTime { s: 0, ns: 0 },
+    changed: None,
 };
 
 fn file_attr(attr: &Attr) -> FileAttr {
@@ -102,7 +103,7 @@ fn file_attr(attr: &Attr) -> FileAttr {
         blocks: attr.length.div_ceil(512),
         atime: time,
         mtime: time,
-        ctime: time,
+        ctime: attr.changed.map_or(time, content::entry_time),
         crtime: time,
         kind: file_type(attr.kind),
         perm: attr.mode as u16,

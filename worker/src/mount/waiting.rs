@@ -17,6 +17,10 @@ impl<R> SharedReply<R> {
     pub(super) fn take(&self) -> Option<R> {
         lock(&self.reply).take()
     }
+
+    pub(super) fn is_taken(&self) -> bool {
+        lock(&self.reply).is_none()
+    }
 }
 
 trait Failable: Send + Sync {

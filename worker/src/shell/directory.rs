@@ -51,7 +51,7 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 use sandbox::directory_state::{DEFAULT_ACL, DirState, directory_state};
-use sandbox::overlay::remove_view;
+use sandbox::overlay::remove_overlay;
 use wire::{JobId, OutputStream};
 
 use super::sweep::Sweeper;
@@ -221,7 +221,7 @@ pub(super) fn stream_of(slot: &Path, stream: OutputStream) -> PathBuf {
 
 /// The directory at which the overlay of the slot at `slot` is mounted on the machine. It is not in
 /// the slot's directory, which the worker walks: the overlay leads to the worker's own mount.
-pub(super) fn view_of(slot: &Path) -> PathBuf {
+pub(super) fn overlay_of(slot: &Path) -> PathBuf {
     let number = slot.file_name().expect("a slot has a number");
     let slots = slot.parent().expect("a slot has a number");
     slots.with_file_name("view").join(number)
@@ -234,7 +234,7 @@ fn remove_views(scratch: &Path) {
         .flatten()
         .flatten()
     {
-        remove_view(&view.path());
+        remove_overlay(&view.path());
     }
 }
 

@@ -134,6 +134,9 @@ impl Shell {
         // The cache gives way before anything is killed.
         if self.disk.is_low() {
             self.discard_idle_copies(|_| true);
+            for slot in self.runs.slots.iter_mut() {
+                slot.end_idle_process();
+            }
         }
         let mut may_shrink = true;
         while self.disk.is_low() && may_shrink {

@@ -18,6 +18,7 @@ mod results;
 mod secrets;
 pub(super) mod stage;
 mod unconfined;
+mod view;
 pub(super) mod volumes;
 mod written;
 
@@ -324,6 +325,10 @@ impl Shell {
         let Err(error) = result else {
             return self.step(Event::Staged { job });
         };
+
+        if error.kind == Disturbance::Unanswered {
+            return self.step(Event::StageUnanswered { job });
+        }
 
         tracing::warn!(%job, %error, "cannot fetch the inputs");
         self.check_disk()?;

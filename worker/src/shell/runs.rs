@@ -10,6 +10,7 @@ pub(super) mod gpus;
 pub(super) mod images;
 pub(super) mod isolation;
 mod life;
+mod places;
 pub(super) mod program;
 pub(super) mod runtime;
 mod sessions;
@@ -37,7 +38,7 @@ use crate::mount::Mount;
 use chunk_run::shows_inputs;
 use environment::BaseEnvironment;
 use gpus::Gpus;
-use isolation::{Isolation, WorkLayer, environments_in};
+use isolation::{Isolation, ViewMode, WorkLayer, environments_in};
 use sessions::Sessions;
 use slots::{SlotNeeds, SlotPool};
 use user::{UnixUser, UserError, UserRules};
@@ -49,6 +50,7 @@ pub(super) struct RunState {
     pub(super) level: SandboxLevel,
     /// True if overlays work in the scratch directory.
     has_overlay: bool,
+    has_mount: bool,
     /// True if a Docker Engine runs the containers.
     has_engine: bool,
     /// True if it can build the sandbox for jobs of other accounts.
@@ -97,6 +99,7 @@ impl RunState {
             slots,
             level,
             has_overlay,
+            has_mount: mount.is_some(),
             has_engine: settings.containers == Some(Executor::Docker),
             user_rules: UserRules::new(startup.config, level != SandboxLevel::None),
             users: BTreeMap::new(),
@@ -124,14 +127,28 @@ impl RunState {
         let layer = match (self.has_overlay, has_namespace) {
             _ if !shows_inputs(job) => WorkLayer::Overlay,
             (true, true) => WorkLayer::Overlay,
-            (true, false) if geteuid().is_root() && !moves_software => WorkLayer::View,
+            (true, false) if geteuid().is_root() && !moves_software => WorkLayer::MachineOverlay,
             _ => WorkLayer::Copies,
         };
-        Isolation {
+
+        let mut isolation = Isolation {
             level,
             has_image,
             layer,
-        }
+            view: None,
+        };
+        let can_mount = self.has_mount && layer != WorkLayer::Copies && isolation.is_confined();
+        isolation.view = job.spec.project.view.as_ref().map(|_| match can_mount {
+            true if has_image => ViewMode::Folder,
+            true => ViewMode::Whole,
+            false => ViewMode::Copied,
+        });
+        isolation
+    }
+
+    /// See `WorkerOffer::copies_views`.
+    pub(super) fn copies_views(&self) -> bool {
+        !self.has_mount || !self.has_overlay || self.level == SandboxLevel::None
     }
 
     /// The user of a job's programs. The user database may be slow, so it is read once for each job.

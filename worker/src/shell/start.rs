@@ -145,6 +145,7 @@ impl Shell {
         settings.serves_one_account = serves_one_account(config, runs.level)?;
         settings.checks_users = runs.user_rules.is_root;
         settings.offer.isolates = runs.isolates;
+        settings.offer.copies_views = runs.copies_views();
         settings.offer.host = announced_host(&announcer, &control);
         print_ready(config, &settings);
 
@@ -339,6 +340,7 @@ fn offer(
 
     let offer = WorkerOffer {
         isolates: false,
+        copies_views: false,
         host: String::new(),
         gpus: gpus.count(),
         pools: config.resources.clone(),

@@ -102,12 +102,13 @@ impl CacheChoice {
             // `Connection::draft` looks them up, because that needs the arguments.
             Self::Recent => Some(JobCache::default()),
             Self::Refresh => Some(JobCache {
-                earlier: Vec::new(),
                 is_chosen: true,
+                ..JobCache::default()
             }),
             Self::Jobs(words) => Some(JobCache {
                 earlier: words.iter().map(find).collect::<Result<_, _>>()?,
                 is_chosen: true,
+                ..JobCache::default()
             }),
         })
     }

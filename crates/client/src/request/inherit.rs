@@ -44,7 +44,7 @@ impl JobRequest {
     }
 
     /// The words for the jobs that this one follows chunk by chunk.
-    pub fn each_parents(&self) -> Vec<String> {
+    pub(super) fn each_parents(&self) -> Vec<String> {
         let inputs = self
             .input
             .iter()

@@ -1,4 +1,4 @@
-//! The project of a request: the paths at which its folder and its software appear. `zg` derives it
+//! The project of a request: its view, and the paths at which its inputs appear. `zg` derives it
 //! from the local options, and it is printed with a job's definition.
 
 use schemars::JsonSchema;
@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use wire::job::{ChunkInput, JobMount, MountKind, Project, SystemPython};
 
 use super::value::Text;
+use super::view::ViewRequest;
 
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq)]
 #[serde(default, deny_unknown_fields)]
@@ -33,6 +34,9 @@ pub struct ProjectRequest {
     /// describe it
     #[serde(skip_serializing_if = "Vec::is_empty")]
     object_columns: Vec<String>,
+    /// The files of the user's computer. Its layers are the inputs in .zg/view
+    #[serde(skip_serializing_if = "Option::is_none")]
+    view: Option<ViewRequest>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]
@@ -76,6 +80,7 @@ impl From<ProjectRequest> for Project {
             architecture,
             interpreters,
             object_columns,
+            view,
         } = request;
 
         let mount = |mount| match mount {
@@ -113,6 +118,7 @@ impl From<ProjectRequest> for Project {
             architecture,
             interpreters: interpreters.into_iter().map(python).collect(),
             object_columns,
+            view: view.map(Into::into),
         }
     }
 }
@@ -127,6 +133,7 @@ impl From<Project> for ProjectRequest {
             architecture,
             interpreters,
             object_columns,
+            view,
         }: Project,
     ) -> Self {
         let mount = |JobMount { path, kind }| match kind {
@@ -152,6 +159,7 @@ impl From<Project> for ProjectRequest {
             architecture,
             interpreters: interpreters.into_iter().map(python).collect(),
             object_columns,
+            view: view.map(Into::into),
         }
     }
 }

@@ -4,8 +4,8 @@
 //! until both handle it.
 
 use wire::job::{
-    ChunkLimits, HostAccess, Invocation, JobInputs, JobOutputs, JobPayment, JobSpec, JobTable,
-    Project, Requirements, RetryPolicy, StartRules, TemplateNames, is_url,
+    ChunkLimits, HostAccess, Invocation, JobCache, JobInputs, JobOutputs, JobPayment, JobSpec,
+    JobTable, Project, Requirements, RetryPolicy, StartRules, TemplateNames, is_url,
 };
 use wire::{ArraySpec, JobId};
 
@@ -34,6 +34,7 @@ impl JobRequest {
             uses,
             submit_dir,
             places,
+            ignores_chunk_numbers,
             array: _,
             jobs: _,
             table,
@@ -109,7 +110,12 @@ impl JobRequest {
 
         let standard = JobSpec::default();
         let spec = JobSpec {
-            cache: cache.map_or(Ok(None), |choice| choice.to_cache(name.as_ref(), referents))?,
+            cache: cache
+                .map_or(Ok(None), |choice| choice.to_cache(name.as_ref(), referents))?
+                .map(|cache| JobCache {
+                    ignores_numbers: ignores_chunk_numbers,
+                    ..cache
+                }),
             name: name.unwrap_or_default().0,
             array: self.chunks(&table),
             command: Invocation {
@@ -324,6 +330,7 @@ impl JobRequest {
             software: Vec::new(),
             no_input: false,
             env_all: false,
+            ignores_chunk_numbers: cache.as_ref().is_some_and(|it| it.ignores_numbers),
             places: unless(project, Project::default()).map(ProjectRequest::from),
             uses,
             // Even if it is empty. Otherwise `zg` would add its own directory.

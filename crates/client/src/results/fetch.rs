@@ -1,18 +1,15 @@
 //! Reads results from storage, and writes them to local files.
 
 use std::borrow::Cow;
-use std::ffi::OsStr;
 use std::fs::{File, FileTimes, Permissions};
 use std::io::{self, ErrorKind, Seek, Write};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::thread;
 
 use content::{DirectoryEntry, DirectoryHandle, Hasher, hash_bytes};
 use wire::{EntryKind, ErrorCode, FileAddress, FileId, Hash};
 
-use super::destination::Destination;
+use super::destination::{Destination, Replacement};
 use super::listing::ResultEntry;
 use crate::index::FileStamp;
 use crate::{ClientError, Connection, ReadError};
@@ -32,6 +29,8 @@ pub struct Fetched {
     pub bytes: u64,
     /// Why some files are missing.
     pub failed: Vec<String>,
+    /// The paths at which local files were kept, each with the reason.
+    pub conflicts: Vec<(Vec<u8>, String)>,
 }
 
 impl Connection {
@@ -124,7 +123,6 @@ impl Connection {
             {
                 fetched.fail(result, ReadError::Output(error))?;
             }
-            known.record_directory(Path::new(OsStr::from_bytes(&result.path)));
         }
         Ok(())
     }
@@ -317,8 +315,14 @@ impl Fetched {
         if matches!(&error, ReadError::Client(error) if error.affects_all()) {
             return Err(error);
         }
-        self.failed
-            .push(format!("{}: {error}", wire::bytes_text(&result.path)));
+
+        let why = format!("{}: {error}", wire::bytes_text(&result.path));
+        match error {
+            ReadError::Output(error) if error.kind() == ErrorKind::AlreadyExists => {
+                self.conflicts.push((result.path.clone(), why));
+            }
+            ReadError::Output(_) | ReadError::Client(_) => self.failed.push(why),
+        }
         Ok(())
     }
 }
@@ -387,7 +391,8 @@ fn place(
     known: &Destination,
     create: impl FnOnce(&DirectoryEntry) -> io::Result<()>,
 ) -> io::Result<FileStamp> {
-    if !known.has(result, to)? {
+    let replacement = known.check(result, to)?;
+    if replacement != Replacement::Needless {
         let part = to.sibling(
             format!(".zg-part-{}", wire::hex(&hash_bytes(&result.path).0[..8])).as_bytes(),
         )?;
@@ -395,6 +400,10 @@ fn place(
         // report.
         part.remove()
             .and_then(|()| create(&part))
+            .and_then(|()| match replacement {
+                Replacement::AfterMovingAside => known.move_aside(result, to),
+                Replacement::Safe | Replacement::Needless => Ok(()),
+            })
             .and_then(|()| part.rename_to(to))
             .inspect_err(|_| drop(part.remove()))?;
     } else if result.entry.kind == EntryKind::File {

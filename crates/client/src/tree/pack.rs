@@ -10,7 +10,7 @@ use std::io::Read;
 use std::path::PathBuf;
 
 use content::{Hasher, Source, SourcePart, hash_bytes};
-use wire::tree::{EntryTime, PACK_SIZE_MAX, PACKED_SIZE_MAX, TreeWriter};
+use wire::tree::{EntryState, EntryTime, PACK_SIZE_MAX, PACKED_SIZE_MAX, TreeWriter};
 use wire::{Hash, WallTime};
 
 use super::walk::{FileSet, SetDirectory, SetEntry, SetFile};
@@ -49,6 +49,8 @@ type FileContent = (Hash, Option<(u32, u64)>);
 
 struct Packing<'a> {
     index: &'a mut HashIndex,
+    /// True if a file must not change at all while it is read.
+    is_strict: bool,
     /// No file has been read before this time.
     begun_at: WallTime,
     contents: Vec<JoinedContent>,
@@ -69,6 +71,7 @@ pub(super) fn pack(
 ) -> Result<(Vec<u8>, Vec<JoinedContent>), ClientError> {
     let mut packing = Packing {
         index,
+        is_strict: set.is_layer,
         begun_at: now,
         contents: Vec::new(),
         positions: BTreeMap::new(),
@@ -79,7 +82,7 @@ pub(super) fn pack(
 
     packing.add_directory(&set.root, &mut Vec::new())?;
     packing.close()?;
-    Ok((packing.write(&set.root), packing.contents))
+    Ok((packing.write(set), packing.contents))
 }
 
 impl<'a> Packing<'a> {
@@ -95,8 +98,10 @@ impl<'a> Packing<'a> {
             path.extend(name);
             match entry {
                 SetEntry::Directory(directory) => self.add_directory(directory, path)?,
-                SetEntry::File(file) => self.add_file(file, path)?,
-                SetEntry::Link { .. } => {}
+                SetEntry::File(file) if file.state == EntryState::Present => {
+                    self.add_file(file, path)?;
+                }
+                SetEntry::File(_) | SetEntry::Link { .. } => {}
             }
         }
         Ok(())
@@ -118,6 +123,7 @@ impl<'a> Packing<'a> {
                 .index
                 .find(file.stamp)
                 .map_or_else(|| content.source().hash().map_err(put_failed), Ok)?;
+            self.check_unchanged(file)?;
             self.remember(file, content.hash);
             let hash = content.hash;
             let position = self.store(content);
@@ -199,6 +205,7 @@ impl<'a> Packing<'a> {
             {
                 return Err(ClientError::changed(&file.path));
             }
+            self.check_unchanged(file)?;
 
             let hash = hash_bytes(&bytes);
             if seen.insert(hash) {
@@ -212,12 +219,21 @@ impl<'a> Packing<'a> {
         Ok((pack.finish(), hashes))
     }
 
+    fn check_unchanged(&self, file: &SetFile) -> Result<(), ClientError> {
+        let stamp = || Some(FileStamp::of_file(&file.path.metadata().ok()?));
+        if self.is_strict && stamp() != Some(file.stamp) {
+            return Err(ClientError::changed(&file.path));
+        }
+        Ok(())
+    }
+
     fn remember(&mut self, file: &SetFile, hash: Hash) {
         let EntryTime { s, ns } = file.changed;
         let changed_us = (s as u64)
             .saturating_mul(1_000_000)
             .saturating_add(u64::from(ns / 1_000));
-        if changed_us.saturating_add(RECENT_US[usize::from(ns == 0)]) < self.begun_at.0 {
+        let settled_us = changed_us.saturating_add(RECENT_US[usize::from(ns == 0)]);
+        if settled_us < self.begun_at.0 && file.copy.is_none() {
             self.index.insert(file.stamp, hash);
         }
     }
@@ -230,14 +246,15 @@ impl<'a> Packing<'a> {
         })
     }
 
-    fn write(&self, root: &SetDirectory) -> Vec<u8> {
-        let mut to = TreeWriter::new(root.modified);
+    fn write(&self, set: &FileSet) -> Vec<u8> {
+        let mut to = TreeWriter::new(set.root.modified);
         for content in &self.contents {
             to.add_stored(content.hash, content.length);
         }
 
-        let mut open = VecDeque::from([(root, 0)]);
+        let mut open = VecDeque::from([(&set.root, 0)]);
         while let Some((directory, at)) = open.pop_front() {
+            to.set_state(at, directory.state, directory.changed);
             to.open_directory(at);
             for (name, entry) in &directory.children {
                 match entry {
@@ -245,18 +262,26 @@ impl<'a> Packing<'a> {
                         open.push_back((inner, to.add_directory(name, inner.modified, inner.mode)))
                     }
                     SetEntry::Link { target, modified } => {
-                        to.add_symlink(name, *modified, target);
+                        let entry = to.add_symlink(name, *modified, target);
+                        to.set_state(entry, EntryState::Present, *modified);
                     }
                     SetEntry::File(file) => {
-                        let (hash, place) = self.files[&std::ptr::from_ref(file)];
                         let entry = to.add_file(name, file.modified, file.mode, file.length);
-                        to.set_content(entry, hash, place);
+                        to.set_state(entry, file.state, file.changed);
+                        if let Some((hash, place)) = self.files.get(&std::ptr::from_ref(file)) {
+                            to.set_content(entry, *hash, *place);
+                        }
                     }
                 }
             }
             to.close_directory(at);
         }
-        to.finish()
+
+        if set.is_layer {
+            to.finish_layer()
+        } else {
+            to.finish()
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 
-use wire::tree::{EntryKind, PACK_SIZE_MAX, PACKED_SIZE_MAX};
+use wire::tree::{EntryKind, EntryState, PACK_SIZE_MAX, PACKED_SIZE_MAX};
 use wire::{WallTime, bytes_text};
 
 use super::*;
@@ -28,14 +28,14 @@ fn a_directory(entries: &str) -> tempfile::TempDir {
     dir
 }
 
-fn set_of(path: &Path, rules: &WalkRules<'_>) -> (FileSet, WalkReport) {
+fn set_of(path: &Path, rules: &WalkRules<'_>) -> FileSet {
     let mut set = FileSet::default();
-    let report = set.add(Path::new(""), path, rules).unwrap();
-    (set, report)
+    set.add(Path::new(""), path, rules).unwrap();
+    set
 }
 
 fn read(path: &Path, rules: &WalkRules<'_>) -> LocalTree {
-    LocalTree::read(path, &set_of(path, rules).0, &mut HashIndex::default()).unwrap()
+    LocalTree::read(path, set_of(path, rules), &mut HashIndex::default()).unwrap()
 }
 
 /// The files and links of a tree, in the notation of `a_directory`.
@@ -103,65 +103,31 @@ fn small_files_are_packed_and_equal_files_are_stored_once() {
 }
 
 #[test]
-fn ignore_files_count_from_the_top_of_the_repository_down() {
-    let dir = a_directory(
-        ".git/HEAD .gitignore=*.o\nout/\n p/.zgignore=!keep.o\nlog p/a.o p/keep.o p/log p/out/x p/s/.gitignore=/b p/s/b p/b",
+fn ignore_files_and_patterns_leave_entries_out() {
+    let dir = a_directory(".zgignore=*.o\nlog a.o log out/x s/.zgignore=!keep.o s/keep.o s/b.o b");
+    assert_eq!(
+        listed(&read(dir.path(), &WalkRules::default())),
+        ".zgignore b out/x s/.zgignore s/keep.o"
     );
+
     let rules = WalkRules {
-        ignore_files: &[GIT_IGNORE, ZG_IGNORE],
+        exclude: &["!a.o".into(), "/s".into()],
         ..WalkRules::default()
     };
-    assert_eq!(
-        listed(&read(&dir.path().join("p"), &rules)),
-        ".zgignore b keep.o s/.gitignore"
-    );
-
-    let ignored: BTreeSet<PathBuf> = set_of(&dir.path().join("p"), &rules)
-        .1
-        .ignored
-        .into_iter()
-        .collect();
-    assert_eq!(
-        ignored,
-        ["a.o", "log", "out", "s/b"]
-            .map(|name| dir.path().join("p").join(name))
-            .into()
-    );
-
-    let rules = WalkRules {
-        ignore_files: &[ZG_IGNORE],
-        exclude: &["*.o".into(), "/s".into()],
-        ..rules
-    };
-    assert_eq!(
-        listed(&read(&dir.path().join("p"), &rules)),
-        ".zgignore b out/x"
-    );
+    assert_eq!(listed(&read(dir.path(), &rules)), ".zgignore a.o b out/x");
 }
 
 #[test]
-fn links_that_leave_the_directory_are_followed_or_named() {
+fn links_that_leave_the_directory_are_followed() {
     let links = "p/in>s/x p/s/abs>TOP/p/s/x p/out>../q p/up>.. p/null>/dev/null p/none>../none q/y q/back>../p/s/x q/z>y";
     let dir = a_directory(&format!("p/s/x {links}"));
     let rules = WalkRules {
-        links: LinkRule::FollowLeaving(&[]),
+        links: LinkRule::FollowLeaving,
         ..WalkRules::default()
     };
     let expected =
         "in>s/x none>../none null>/dev/null out/back out/y out/z>y s/abs>./../s/x s/x up>..";
     assert_eq!(listed(&read(&dir.path().join("p"), &rules)), expected);
-
-    let leaving: BTreeSet<PathBuf> = set_of(&dir.path().join("p"), &rules)
-        .1
-        .leaving
-        .into_iter()
-        .collect();
-    assert_eq!(
-        leaving,
-        ["none", "null", "up"]
-            .map(|name| dir.path().join("p").join(name))
-            .into()
-    );
 
     assert_eq!(
         listed(&read(&dir.path().join("q"), &WalkRules::default())),
@@ -175,7 +141,7 @@ fn links_that_leave_the_directory_are_followed_or_named() {
 }
 
 #[test]
-fn a_walk_refuses_or_names_a_socket_and_stops_at_its_limit() {
+fn a_walk_refuses_a_socket() {
     let dir = a_directory("a b");
     let _socket = std::os::unix::net::UnixListener::bind(dir.path().join("s")).unwrap();
     let error = FileSet::default()
@@ -183,19 +149,32 @@ fn a_walk_refuses_or_names_a_socket_and_stops_at_its_limit() {
         .unwrap_err()
         .to_string();
     assert!(error.contains("/s: a socket"), "{error}");
-    let lenient = WalkRules {
-        is_lenient: true,
-        ..WalkRules::default()
+}
+
+#[test]
+fn a_layer_describes_a_file_as_it_was_read_even_if_it_has_changed_since_its_listing() {
+    let dir = a_directory("grows=1 goes=2 stays=3");
+    let mut set = FileSet::layer();
+    for name in ["grows", "goes", "stays"] {
+        let path = dir.path().join(name);
+        set.put(&path, &path.metadata().unwrap(), EntryState::Present);
+    }
+    fs::write(dir.path().join("grows"), "4567").unwrap();
+    fs::remove_file(dir.path().join("goes")).unwrap();
+
+    let layer = LocalTree::read(dir.path(), set, &mut HashIndex::default()).unwrap();
+    let entry = |name: &str| {
+        let path = dir.path().strip_prefix("/").unwrap().join(name);
+        let tree = layer.tree();
+        let entry = tree.entries()[tree.find_path(path.as_os_str().as_encoded_bytes()).unwrap()];
+        (entry.state(), entry.length(), entry.hash())
     };
-    assert_eq!(set_of(dir.path(), &lenient).1.unfit, [dir.path().join("s")]);
-    let (set, report) = set_of(
-        dir.path(),
-        &WalkRules {
-            size_max: Some(300),
-            ..lenient
-        },
+    assert_eq!(
+        entry("grows"),
+        (EntryState::Present, 4, hash_bytes(b"4567"))
     );
-    assert!(set.is_empty() && report.is_too_large);
+    assert_eq!(entry("stays"), (EntryState::Present, 1, hash_bytes(b"3")));
+    assert_eq!(entry("goes").0, EntryState::Changed);
 }
 
 #[test]
@@ -211,7 +190,7 @@ fn one_more_file_changes_at_most_two_packs_and_unchanged_files_are_not_read() {
             .map(|pack| (pack.hash, pack.length))
             .collect())
     };
-    let walk = || set_of(dir.path(), &WalkRules::default()).0;
+    let walk = || set_of(dir.path(), &WalkRules::default());
 
     let mut before = packs(&walk(), u64::MAX).unwrap();
     assert!(

@@ -8,31 +8,28 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Component, Path, PathBuf};
 
-use ignore::Match;
-use ignore::gitignore::gitconfig_excludes_path;
-use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use tempfile::TempPath;
 use wire::job::is_of_system;
-use wire::tree::{DEPTH_MAX, ENTRIES_MAX, EntryTime};
+use wire::tree::{DEPTH_MAX, ENTRIES_MAX, EntryState, EntryTime};
 
+use super::ignore_files::{IgnoreFiles, ZG_IGNORE};
 use crate::ClientError;
 use crate::index::FileStamp;
-
-pub const GIT_IGNORE: &str = ".gitignore";
-pub const ZG_IGNORE: &str = ".zgignore";
-/// Directories count as this many bytes towards `WalkRules::size_max`, and files as at least so
-/// many.
-const ENTRY_SIZE_MIN: u64 = 256;
 
 /// Local files with the paths that they get in a tree. Only their metadata has been read.
 #[derive(Debug, Default)]
 pub struct FileSet {
     pub(super) root: SetDirectory,
+    /// True for a layer of a view: see `FileSet::layer`.
+    pub(super) is_layer: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct SetDirectory {
     pub(super) modified: EntryTime,
+    pub(super) changed: EntryTime,
     pub(super) mode: u32,
+    pub(super) state: EntryState,
     pub(super) children: BTreeMap<Vec<u8>, SetEntry>,
 }
 
@@ -48,6 +45,7 @@ pub(super) enum SetEntry {
 
 #[derive(Debug)]
 pub(super) struct SetFile {
+    /// The file that has its bytes.
     pub(super) path: PathBuf,
     pub(super) length: u64,
     pub(super) modified: EntryTime,
@@ -55,68 +53,66 @@ pub(super) struct SetFile {
     pub(super) stamp: FileStamp,
     /// The time of its last change of any kind.
     pub(super) changed: EntryTime,
+    pub(super) state: EntryState,
+    /// Set if `path` is a temporary copy.
+    pub(super) copy: Option<TempPath>,
 }
 
-/// Returns true for an entry to leave out. It gets the absolute path.
-type SkipRule<'a> = &'a dyn Fn(&Path, &Metadata) -> bool;
+/// Returns true for an entry to leave out. It gets the real path.
+type SkipRule<'a> = &'a dyn Fn(&Path) -> bool;
 
-/// What is taken from a directory.
+/// What is taken from a directory, besides what its `.zgignore` files exclude.
 #[derive(Clone, Default)]
 pub struct WalkRules<'a> {
-    /// Names of the files with patterns to leave out, in the format of `.gitignore`. Later ones
-    /// take precedence.
-    pub ignore_files: &'a [&'a str],
     /// Further patterns, which take precedence over the files.
     pub exclude: &'a [String],
-    pub links: LinkRule<'a>,
+    pub links: LinkRule,
     pub skips: Option<SkipRule<'a>>,
-    /// Leave out what cannot be stored, instead of failing.
-    pub is_lenient: bool,
-    /// The walk stops when it has found more bytes.
-    pub size_max: Option<u64>,
 }
 
 #[derive(Clone, Copy, Default)]
-pub enum LinkRule<'a> {
+pub enum LinkRule {
     #[default]
     Keep,
     Follow,
-    /// Follow the links that leave the directory, unless they lead to the system or below one of
-    /// these paths.
-    FollowLeaving(&'a [PathBuf]),
-}
-
-/// What a walk did not take as it was. All paths are absolute.
-#[derive(Debug, Default)]
-pub struct WalkReport {
-    /// The entries that an ignore file has excluded.
-    pub ignored: Vec<PathBuf>,
-    /// Links that leave the directory, and were replaced by their targets.
-    pub followed: Vec<PathBuf>,
-    /// Sockets, pipes, devices, and what cannot be read.
-    pub unfit: Vec<PathBuf>,
-    /// Links that leave the directory, and stay links.
-    pub leaving: Vec<PathBuf>,
-    /// True if nothing was added, because of `WalkRules::size_max`.
-    pub is_too_large: bool,
+    /// Follow the links that leave the directory, unless they lead to the system.
+    FollowLeaving,
 }
 
 impl Default for SetDirectory {
     fn default() -> Self {
         Self {
             modified: EntryTime::default(),
+            changed: EntryTime::default(),
             mode: 0o755,
+            state: EntryState::Present,
             children: BTreeMap::new(),
         }
     }
 }
 
 impl SetDirectory {
-    fn of(metadata: &Metadata) -> Self {
+    pub(super) fn of(metadata: &Metadata) -> Self {
         Self {
             modified: modified(metadata),
+            changed: changed(metadata),
             mode: metadata.mode(),
-            children: BTreeMap::new(),
+            ..Self::default()
+        }
+    }
+}
+
+impl SetFile {
+    pub(super) fn of(path: &Path, metadata: &Metadata) -> Self {
+        Self {
+            path: path.to_owned(),
+            length: metadata.len(),
+            modified: modified(metadata),
+            mode: metadata.mode(),
+            stamp: FileStamp::of_file(metadata),
+            changed: changed(metadata),
+            state: EntryState::Present,
+            copy: None,
         }
     }
 }
@@ -133,16 +129,13 @@ impl FileSet {
         to: &Path,
         source: &Path,
         rules: &WalkRules<'_>,
-    ) -> Result<WalkReport, ClientError> {
+    ) -> Result<(), ClientError> {
         let metadata = source
             .metadata()
             .map_err(|error| ClientError::local(source.display(), error))?;
         let mut walk = Walk {
             rules,
-            report: WalkReport::default(),
-            ignores: Vec::new(),
             open: Vec::new(),
-            size: 0,
             count: 0,
         };
         let entry = if metadata.is_dir() {
@@ -150,9 +143,6 @@ impl FileSet {
         } else {
             file_entry(source, &metadata)?
         };
-        if walk.report.is_too_large {
-            return Ok(walk.report);
-        }
 
         match (entry, to.file_name()) {
             (entry, Some(name)) => {
@@ -167,7 +157,7 @@ impl FileSet {
                 ));
             }
         }
-        Ok(walk.report)
+        Ok(())
     }
 
     /// Returns the directory above `to`. Missing ones get the mode and time of those above `source`
@@ -200,39 +190,6 @@ impl FileSet {
         at
     }
 
-    /// Adds a directory without its entries, unless the set has something at or above its path.
-    pub fn add_empty(&mut self, path: &Path) {
-        if !self.contains(path) && !self.passes_link(path) {
-            self.parent_of(&path.join("entry"), &path.join("entry"));
-        }
-    }
-
-    /// True if the set has this path, without following a link.
-    pub fn contains(&self, path: &Path) -> bool {
-        let mut at = Some(&self.root);
-        path.iter().all(|name| {
-            let entry = at.and_then(|directory| directory.children.get(name.as_bytes()));
-            at = if let Some(SetEntry::Directory(directory)) = entry {
-                Some(directory)
-            } else {
-                None
-            };
-            entry.is_some()
-        })
-    }
-
-    /// True if the path is a link of the set, or lies below one.
-    pub fn passes_link(&self, path: &Path) -> bool {
-        let mut at = &self.root;
-        for name in path {
-            match at.children.get(name.as_bytes()) {
-                Some(SetEntry::Directory(directory)) => at = directory,
-                entry => return matches!(entry, Some(SetEntry::Link { .. })),
-            }
-        }
-        false
-    }
-
     /// Lets the file at this path be run, if there is one.
     pub fn make_executable(&mut self, path: &Path) {
         let mut at = &mut self.root;
@@ -248,12 +205,8 @@ impl FileSet {
 
 struct Walk<'a> {
     rules: &'a WalkRules<'a>,
-    report: WalkReport,
-    /// The patterns that apply to the current directory, in rising precedence.
-    ignores: Vec<Gitignore>,
     /// The real paths of the directories that are being listed.
     open: Vec<PathBuf>,
-    size: u64,
     count: usize,
 }
 
@@ -265,6 +218,8 @@ struct Listed<'a> {
     real: &'a Path,
     /// The real path of the directory that links may not leave.
     boundary: &'a Path,
+    /// The patterns of the directories above it.
+    ignored: &'a IgnoreFiles,
 }
 
 impl Walk<'_> {
@@ -272,84 +227,22 @@ impl Walk<'_> {
         let path = source
             .canonicalize()
             .map_err(|error| ClientError::local(source.display(), error))?;
-        if self.rules.ignore_files.contains(&GIT_IGNORE) {
-            self.read_outer_ignore_files(&path)?;
-        }
+        let exclude = IgnoreFiles::of_patterns(&path, self.rules.exclude)?;
 
-        let mut exclude = GitignoreBuilder::new(&path);
-        let failed =
-            |pattern: &str, error| ClientError::local(format_args!("pattern '{pattern}'"), error);
-        for pattern in self.rules.exclude {
-            exclude
-                .add_line(None, pattern)
-                .map_err(|error| failed(pattern, error))?;
-        }
-        let exclude = exclude.build().map_err(|error| failed("", error))?;
-
-        self.list(
-            Listed {
-                path: &path,
-                real: &path,
-                boundary: &path,
-            },
-            metadata,
-            &exclude,
-        )
-    }
-
-    /// As in git, the ignore files above a directory count up to the top of its repository, and so
-    /// do the user's own patterns. Without a repository, the top is that of a Python package.
-    fn read_outer_ignore_files(&mut self, path: &Path) -> Result<(), ClientError> {
-        let top_with = |name: &str| path.ancestors().find(|above| above.join(name).exists());
-        let repository = top_with(".git");
-        if let Some(top) = repository {
-            let mut own = GitignoreBuilder::new(top);
-            for file in gitconfig_excludes_path()
-                .into_iter()
-                .chain([top.join(".git/info/exclude")])
-            {
-                // Both files are optional.
-                let _ = own.add(file);
-            }
-            self.ignores.extend(own.build());
-        }
-
-        let top = repository
-            .or_else(|| top_with("pyproject.toml"))
-            .or_else(|| top_with("setup.py"))
-            .unwrap_or(path);
-        let above: Vec<&Path> = path
-            .ancestors()
-            .skip(1)
-            .take_while(|above| above.starts_with(top))
-            .collect();
-        for directory in above.into_iter().rev() {
-            self.read_ignore_files(directory, |name| directory.join(name).is_file())?;
-        }
-        Ok(())
-    }
-
-    fn read_ignore_files(
-        &mut self,
-        directory: &Path,
-        exists: impl Fn(&str) -> bool,
-    ) -> Result<(), ClientError> {
-        for name in self.rules.ignore_files.iter().filter(|name| exists(name)) {
-            let (patterns, error) = Gitignore::new(directory.join(name));
-            // git itself skips the lines that it cannot read.
-            if let Some(error) = error.filter(|error| *name != GIT_IGNORE || error.is_io()) {
-                return Err(ClientError::local(directory.join(name).display(), error));
-            }
-            self.ignores.push(patterns);
-        }
-        Ok(())
+        let top = Listed {
+            path: &path,
+            real: &path,
+            boundary: &path,
+            ignored: &IgnoreFiles::default(),
+        };
+        self.list(top, metadata, &exclude)
     }
 
     fn list(
         &mut self,
         at: Listed<'_>,
         metadata: &Metadata,
-        exclude: &Gitignore,
+        exclude: &IgnoreFiles,
     ) -> Result<SetDirectory, ClientError> {
         let failed = |error: io::Error| ClientError::local(at.path.display(), error);
         if self.open.len() >= DEPTH_MAX {
@@ -362,10 +255,7 @@ impl Walk<'_> {
         let entries: Vec<fs::DirEntry> = fs::read_dir(at.real)
             .and_then(Iterator::collect)
             .map_err(failed)?;
-        let outer_ignores = self.ignores.len();
-        self.read_ignore_files(at.path, |name| {
-            entries.iter().any(|entry| entry.file_name() == name)
-        })?;
+        let ignored = &at.ignored.with(&at.path.join(ZG_IGNORE))?;
         self.open.push(at.real.to_owned());
 
         let mut directory = SetDirectory::of(metadata);
@@ -376,16 +266,12 @@ impl Walk<'_> {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 metadata => metadata.map_err(failed)?,
             };
-            if let Some(child) = self.child(at, &name, &metadata, exclude)? {
+            if let Some(child) = self.child(Listed { ignored, ..at }, &name, &metadata, exclude)? {
                 directory.children.insert(name.into_vec(), child);
-            }
-            if self.report.is_too_large {
-                break;
             }
         }
 
         self.open.pop();
-        self.ignores.truncate(outer_ignores);
         Ok(directory)
     }
 
@@ -395,22 +281,15 @@ impl Walk<'_> {
         parent: Listed<'_>,
         name: &OsStr,
         own: &Metadata,
-        exclude: &Gitignore,
+        exclude: &IgnoreFiles,
     ) -> Result<Option<SetEntry>, ClientError> {
         let path = parent.path.join(name);
         let mut real = parent.real.join(name);
         let target = own.is_symlink().then(|| real.metadata().ok()).flatten();
         let metadata = target.as_ref().unwrap_or(own);
 
-        let matches = [exclude].into_iter().chain(self.ignores.iter().rev());
-        let decided = matches
-            .map(|patterns| patterns.matched(&path, metadata.is_dir()))
-            .find(|found| !found.is_none());
-        if let Some(Match::Ignore(_)) = decided {
-            self.report.ignored.push(path);
-            return Ok(None);
-        }
-        if self.rules.skips.is_some_and(|skips| skips(&path, metadata)) {
+        let mut decisions = [exclude, parent.ignored].into_iter();
+        if decisions.find_map(|it| it.decide(&path, metadata.is_dir())) == Some(true) {
             return Ok(None);
         }
 
@@ -425,13 +304,17 @@ impl Walk<'_> {
                 .canonicalize()
                 .map_err(|error| ClientError::local(path.display(), error))?;
         }
-
-        if self.rules.is_lenient && !is_readable(&real, metadata) {
-            self.report.unfit.push(path);
+        if self.rules.skips.is_some_and(|skips| skips(&real)) {
             return Ok(None);
         }
 
-        self.count_entry(metadata)?;
+        self.count += 1;
+        if self.count > ENTRIES_MAX {
+            return Err(ClientError::not_storable(
+                &self.open[0],
+                format!("more than {ENTRIES_MAX} entries"),
+            ));
+        }
 
         if !metadata.is_dir() {
             return file_entry(&real, metadata).map(Some);
@@ -445,48 +328,28 @@ impl Walk<'_> {
             path: &path,
             real: &real,
             boundary,
+            ignored: parent.ignored,
         };
         Ok(Some(SetEntry::Directory(self.list(at, metadata, exclude)?)))
     }
 
-    /// Counts an entry towards the limits on the number and the size of entries.
-    fn count_entry(&mut self, metadata: &Metadata) -> Result<(), ClientError> {
-        self.count += 1;
-        if self.count > ENTRIES_MAX {
-            return Err(ClientError::not_storable(
-                &self.open[0],
-                format!("more than {ENTRIES_MAX} entries"),
-            ));
-        }
-
-        self.size += if metadata.is_dir() {
-            ENTRY_SIZE_MIN
-        } else {
-            metadata.len().max(ENTRY_SIZE_MIN)
-        };
-        self.report.is_too_large = self.rules.size_max.is_some_and(|max| self.size > max);
-        Ok(())
-    }
-
     /// The target that a link has in the tree; `None` if the link is followed.
     fn kept_target(
-        &mut self,
+        &self,
         parent: Listed<'_>,
         path: &Path,
         link: &Path,
     ) -> Result<Option<PathBuf>, ClientError> {
         let target =
             fs::read_link(link).map_err(|error| ClientError::local(path.display(), error))?;
-        let kept = match self.rules.links {
+        match self.rules.links {
             LinkRule::Keep => return Ok(Some(target)),
             LinkRule::Follow => return Ok(None),
-            LinkRule::FollowLeaving(kept) => kept,
-        };
+            LinkRule::FollowLeaving => {}
+        }
 
         let depth = parent.real.components().count() - parent.boundary.components().count();
-        if stays_within(&target, depth)
-            || kept.iter().any(|directory| target.starts_with(directory))
-        {
+        if stays_within(&target, depth) {
             return Ok(Some(target));
         }
 
@@ -499,23 +362,17 @@ impl Walk<'_> {
             return Ok(Some(Path::new(".").join(up).join(inner)));
         }
 
-        let target = match real {
-            Some(real) if kept.iter().any(|directory| real.starts_with(directory)) => {
-                return Ok(Some(real));
-            }
-            Some(real) if is_of_system(&real) && !is_of_system(&target) => real,
+        Ok(match real {
+            Some(real) if is_of_system(&real) && !is_of_system(&target) => Some(real),
             Some(real)
                 if !is_of_system(&real)
                     && !self.open.iter().any(|open| open.starts_with(&real)) =>
             {
-                self.report.followed.push(path.to_owned());
-                return Ok(None);
+                None
             }
             // It leads to the system, nowhere, or in a circle.
-            Some(_) | None => target,
-        };
-        self.report.leaving.push(path.to_owned());
-        Ok(Some(target))
+            Some(_) | None => Some(target),
+        })
     }
 }
 
@@ -528,17 +385,6 @@ fn stays_within(target: &Path, depth: usize) -> bool {
         Component::RootDir | Component::Prefix(_) => None,
     };
     target.components().try_fold(depth, step).is_some()
-}
-
-fn is_readable(path: &Path, metadata: &Metadata) -> bool {
-    use rustix::fs::{Access, access};
-    let (bits, needed) = if metadata.is_dir() {
-        (0o555, Access::READ_OK | Access::EXEC_OK)
-    } else {
-        (0o444, Access::READ_OK)
-    };
-    (metadata.is_dir() || metadata.is_file())
-        && (metadata.mode() & bits == bits || access(path, needed).is_ok())
 }
 
 fn file_entry(path: &Path, metadata: &Metadata) -> Result<SetEntry, ClientError> {
@@ -557,20 +403,17 @@ fn file_entry(path: &Path, metadata: &Metadata) -> Result<SetEntry, ClientError>
         ));
     }
 
-    Ok(SetEntry::File(SetFile {
-        path: path.to_owned(),
-        length: metadata.len(),
-        modified: modified(metadata),
-        mode: metadata.mode(),
-        stamp: FileStamp::of_file(metadata),
-        changed: EntryTime {
-            s: metadata.ctime(),
-            ns: metadata.ctime_nsec() as u32,
-        },
-    }))
+    Ok(SetEntry::File(SetFile::of(path, metadata)))
 }
 
-fn modified(metadata: &Metadata) -> EntryTime {
+fn changed(metadata: &Metadata) -> EntryTime {
+    EntryTime {
+        s: metadata.ctime(),
+        ns: metadata.ctime_nsec() as u32,
+    }
+}
+
+pub(super) fn modified(metadata: &Metadata) -> EntryTime {
     EntryTime {
         s: metadata.mtime(),
         ns: metadata.mtime_nsec() as u32,

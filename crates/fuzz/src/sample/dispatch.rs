@@ -182,6 +182,20 @@ pub(super) fn survey() -> Vec<u8> {
     fixed.frame(WORKER, &survey.to_record())
 }
 
+/// A client's answer to a worker's question.
+pub(super) fn view_answer() -> Vec<u8> {
+    let answer = view::ViewAnswer {
+        layer: Some(FileId::of(Hash([1; 32]))),
+        paths: vec![b"/home/ann/data".to_vec()],
+    };
+    let fixed = AnswerView {
+        request: 1,
+        job_uuid: JOBS[0],
+        ..AnswerView::DEFAULT
+    };
+    fixed.frame(WORKER, &answer.to_record())
+}
+
 /// A worker's request for a lease, and the master's reply.
 pub(super) fn leases() -> Vec<Vec<u8>> {
     let items = &items(JOBS[0])[..2];

@@ -66,6 +66,17 @@ pub fn questions() -> Vec<AnyQuestion> {
         ListNodes { page }.into(),
         ListInputCounts { page }.into(),
         ListSurveys { page, node: None }.into(),
+        AskView {
+            job: JOBS[0],
+            known: 0,
+            paths: vec![b"/home/ann/data".to_vec()],
+        }
+        .into(),
+        ListAsking {
+            computer: wire::Hash([1; 32]),
+            is_uploading: true,
+        }
+        .into(),
         GetStatus.into(),
         ListAccounts { page }.into(),
         GetOwnAccount.into(),

@@ -18,7 +18,7 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 
 use super::check_time;
-use crate::path::SLOT;
+use crate::path::{SLOT, VIEW};
 
 /// Pause before a file is opened again while another process holds a lease on it.
 const LEASE_PAUSE: Duration = Duration::from_millis(10);
@@ -33,15 +33,20 @@ pub(super) struct Area {
     links: LinkView,
     /// Paths that no listing contains: the copies of inputs that are unchanged.
     pub(super) unlisted: BTreeSet<Vec<u8>>,
+    /// The name of the area itself among the results. All names in it begin with this.
+    pub(super) prefix: Vec<u8>,
+    /// For a part of a view, its path on the user's machine.
+    pub(super) origin: Option<PathBuf>,
 }
 
 /// How the links of an area are resolved.
 pub(super) enum LinkView {
     /// From the root directory, in which the area has the path `area`. `folders` are other paths of
-    /// `/zg/work`.
+    /// `/zg/work`, and `roots` those of the view.
     Sandbox {
         area: PathBuf,
         folders: Vec<PathBuf>,
+        roots: Vec<PathBuf>,
     },
     /// Beneath `base`, in which the area has the path `area`. The program knew `base` as `seen`.
     Beneath {
@@ -61,14 +66,47 @@ impl Area {
             is_disposable,
             links,
             unlisted: BTreeSet::new(),
+            prefix: Vec::new(),
+            origin: None,
         }
+    }
+
+    /// The path of a name in the area's directory.
+    pub(super) fn inner<'a>(&self, name: &'a [u8]) -> &'a Path {
+        let inner = name.strip_prefix(&self.prefix[..]).unwrap_or(name);
+        path(inner.strip_prefix(b"/").unwrap_or(inner))
+    }
+
+    /// The path of a name on the user's machine, if the area is a part of a view.
+    pub(super) fn origin_of(&self, name: &[u8]) -> Option<PathBuf> {
+        let joined = self.origin.as_ref()?.join(self.inner(name));
+        Some(joined.components().collect())
+    }
+
+    /// The path of a name in the sandbox, if this process is in one.
+    pub(super) fn seen(&self, name: &[u8]) -> Option<PathBuf> {
+        match &self.links {
+            LinkView::Sandbox { area, .. } => Some(area.join(self.inner(name))),
+            LinkView::Beneath { .. } => None,
+        }
+    }
+
+    /// True if a path that `resolve` has returned is one of the job's view.
+    pub(super) fn is_in_view(&self, real: &Path) -> bool {
+        let slot = match &self.links {
+            LinkView::Sandbox { .. } => Some(SLOT.into()),
+            LinkView::Beneath { base, .. } => real_path(base),
+        };
+        let inner = slot.and_then(|slot| real.strip_prefix(slot).ok());
+        self.origin.is_some()
+            && inner.is_some_and(|it| it.starts_with("work") || it.starts_with(VIEW))
     }
 
     /// Opens a name without reading it. An empty name is the area itself.
     fn find(&self, name: &[u8]) -> io::Result<File> {
         open(
             &self.directory,
-            path(name),
+            self.inner(name),
             OFlags::PATH | OFlags::NOFOLLOW,
             BENEATH,
         )
@@ -92,7 +130,7 @@ impl Area {
         }
         let directory = open(
             &self.directory,
-            path(name),
+            self.inner(name),
             OFlags::RDONLY | OFlags::DIRECTORY,
             BENEATH,
         )?;
@@ -110,14 +148,20 @@ impl Area {
         if self.is_disposable {
             allow(&self.find(name)?, 0o400);
         }
-        open_regular(|flags| open(&self.directory, path(name), flags, BENEATH))
+        open_regular(|flags| open(&self.directory, self.inner(name), flags, BENEATH))
     }
 
     /// Deletes a file and returns it, open for reading and writing. Only for a disposable area.
     pub(super) fn take_file(&self, name: &[u8]) -> io::Result<File> {
         allow(&self.find(name)?, 0o600);
-        let file =
-            open_regular(|flags| open(&self.directory, path(name), flags | OFlags::RDWR, BENEATH))?;
+        let file = open_regular(|flags| {
+            open(
+                &self.directory,
+                self.inner(name),
+                flags | OFlags::RDWR,
+                BENEATH,
+            )
+        })?;
         let parent = self.find(parent_of(name))?;
         let last = path(name).file_name().expect("a file has a name");
         rustix::fs::unlinkat(parent, last, rustix::fs::AtFlags::empty())?;
@@ -133,7 +177,7 @@ impl Area {
     /// there.
     fn path_of(&self, file: &File) -> Option<PathBuf> {
         let real = real_path(file)?;
-        let LinkView::Sandbox { folders, .. } = &self.links else {
+        let LinkView::Sandbox { folders, roots, .. } = &self.links else {
             return Some(real);
         };
         let within = |seen: &Path, own: &str| {
@@ -144,12 +188,21 @@ impl Area {
             )
         };
         let in_work = folders.iter().find_map(|folder| within(folder, "work"));
+        let in_view = || {
+            let is_shown = roots.iter().any(|root| real.starts_with(root));
+            within(Path::new("/"), VIEW).filter(|_| is_shown)
+        };
         let in_tmp = || {
             ["/tmp", "/var/tmp"]
                 .iter()
                 .find_map(|tmp| within(Path::new(tmp), "tmp"))
         };
-        Some(in_work.or_else(in_tmp).unwrap_or(real.clone()))
+        Some(
+            in_work
+                .or_else(in_view)
+                .or_else(in_tmp)
+                .unwrap_or(real.clone()),
+        )
     }
 
     /// Returns the real path and the metadata of a link's target. Unless `follows`, a target that
@@ -213,7 +266,7 @@ impl Area {
     }
 
     fn open_linked(&self, link: &[u8], target: &[u8], flags: OFlags) -> io::Result<File> {
-        let parent = path(parent_of(link));
+        let parent = self.inner(parent_of(link));
         let target = path(target);
         match &self.links {
             LinkView::Sandbox { area, .. } => open(

@@ -7,9 +7,8 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, ErrorKind, Seek, SeekFrom};
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use content::Hasher;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
@@ -18,15 +17,15 @@ use wire::limit::MIB;
 use wire::result::OutputEntry;
 use wire::{EntryKind, Hash, bytes_text};
 
-use super::area::{Area, LinkView, allow, open_directory, open_directory_of_machine, path};
+use super::area::{Area, allow};
 use super::find::{Finder, FoundOutput};
 use super::leftover::{Leftovers, PYTHON_CACHE};
 use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, shown};
-use super::unchanged::unlist_unchanged;
-use super::{PackFiles, PackOrder, PackScope, WorkingDirectory, check_time};
-use crate::path::{SLOT, SLOT_DIRECTORIES};
+use super::view::add_deleted;
+use super::written::{WrittenAreas, existing, slot_area};
+use super::{PackFiles, PackOrder, PackScope, check_time};
+use crate::path::{SLOT_DIRECTORIES, VIEW};
 use crate::shared_inputs::SharedInputs;
-use crate::stamp::Stamps;
 
 /// Holes are skipped only if they total at least `HOLES_SIZE_MIN` bytes. At most `HOLES_MAX` of
 /// them are skipped, and the others are stored as zeros.
@@ -56,36 +55,30 @@ pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
     let is_live = order.scope == PackScope::Save;
     if !is_live {
         allow(&files.slot, 0o700);
-        writer.copy_error_file(&slot_area(order, &files, "", true)?, &mut manifest);
+        writer.copy_error_file(
+            &slot_area(order, &files, Path::new(""), true)?,
+            &mut manifest,
+        );
     }
 
     if order.scope != PackScope::ErrorFile {
         let out = existing(
-            slot_area(order, &files, "out", !is_live),
+            slot_area(order, &files, Path::new("out"), !is_live),
             "$ZG_OUTPUT_DIR",
             &mut manifest,
         );
-        let work = if is_live {
-            Ok(None)
+        let written = if is_live {
+            WrittenAreas::default()
         } else {
-            working_area(order, &files)
+            WrittenAreas::open(order, &files, &mut manifest)
         };
-        let mut work = existing(work, "the working directory", &mut manifest).flatten();
-        let inputs = input_area(order, &files)?;
-        if let Some((work, stamps)) = work.as_mut().zip(files.stamps.as_ref()) {
-            let relocation = order.relocation.as_ref();
-            unlist_unchanged(work, inputs.as_ref(), &Stamps::read(stamps), relocation);
-        }
 
-        let (found, shadowed) = find(
-            order,
-            out.as_ref(),
-            work.as_ref(),
-            inputs.as_ref(),
-            &mut manifest,
-        );
-        writer.copy_outputs(found, &mut manifest);
+        let finder = find(order, out.as_ref(), &written, &mut manifest);
+        let deleted = [finder.deleted, written.deleted.clone()].concat();
+        let shadowed = finder.shadowed;
+        writer.copy_outputs(finder.found.into_values().collect(), &mut manifest);
         writer.compare_shadowed(shadowed, &mut manifest);
+        add_deleted(deleted, &mut manifest);
     }
 
     if !is_live && !order.shared_inputs.iter().all(SharedInputs::are_unchanged) {
@@ -97,7 +90,10 @@ pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
     }
 
     if !is_live && order.relocation.is_some() {
-        refuse_files_beside(&slot_area(order, &files, "", false)?, &mut manifest)?;
+        refuse_files_beside(
+            &slot_area(order, &files, Path::new(""), false)?,
+            &mut manifest,
+        )?;
     }
 
     // A save replaces the one before it, which may hold the file that is missing here.
@@ -115,7 +111,7 @@ pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
 fn refuse_files_beside(slot: &Area, manifest: &mut PackManifest) -> io::Result<()> {
     for name in slot.names(b"")? {
         let name = name?;
-        let mut known = SLOT_DIRECTORIES.iter().chain(&["error"]);
+        let mut known = SLOT_DIRECTORIES.iter().chain(&["error", VIEW]);
         if !known.any(|known| known.as_bytes() == name) {
             manifest.fail(format!(
                 "it has created ../{}, which is outside its folder. Write results below the folder",
@@ -126,131 +122,22 @@ fn refuse_files_beside(slot: &Area, manifest: &mut PackManifest) -> io::Result<(
     Ok(())
 }
 
-/// Returns an area if it could be opened. A program may delete a directory that it has no use for.
-fn existing<T>(opened: io::Result<T>, what: &str, manifest: &mut PackManifest) -> Option<T> {
-    match opened {
-        Ok(area) => return Some(area),
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
-        Err(error) if matches!(error.raw_os_error(), Some(libc::ELOOP | libc::ENOTDIR)) => {
-            manifest.fail(format!(
-                "{what} is not kept: it was replaced by a link or a file"
-            ));
-        }
-        Err(error) => manifest.fail(format!("{what} is not kept: {error}")),
-    }
-    None
-}
-
-/// The directory with this name in `/zg`.
-fn slot_area(
-    order: &PackOrder,
-    files: &PackFiles,
-    name: &str,
-    is_disposable: bool,
-) -> io::Result<Area> {
-    let links = match files.is_in_sandbox {
-        true => {
-            let folders = order
-                .folders
-                .iter()
-                .map(|folder| path(folder.as_bytes()).into())
-                .collect();
-            LinkView::Sandbox {
-                area: Path::new(SLOT).join(name),
-                folders,
-            }
-        }
-        false => LinkView::Beneath {
-            base: files.view.as_ref().unwrap_or(&files.slot).try_clone()?,
-            area: name.into(),
-            seen: SLOT.into(),
-        },
-    };
-    Ok(Area::new(
-        open_directory(&files.slot, Path::new(name))?,
-        is_disposable,
-        links,
-    ))
-}
-
-/// Returns `None` if nothing is taken from the working directory.
-fn working_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>> {
-    let beneath = |directory: &OwnedFd, seen: &Path| {
-        io::Result::Ok(LinkView::Beneath {
-            base: directory.try_clone()?,
-            area: PathBuf::new(),
-            seen: seen.into(),
-        })
-    };
-
-    let area = match (&order.directory, &files.container) {
-        (WorkingDirectory::Slot, _) => slot_area(order, files, "work", true)?,
-        _ if order.patterns.is_empty() => return Ok(None),
-        (WorkingDirectory::Machine(seen), _) => {
-            let seen = path(seen.as_bytes());
-            let directory = open_directory_of_machine(seen)?;
-            let links = if files.is_in_sandbox {
-                LinkView::Sandbox {
-                    area: seen.into(),
-                    folders: Vec::new(),
-                }
-            } else {
-                beneath(&directory, seen)?
-            };
-            Area::new(directory, false, links)
-        }
-        (WorkingDirectory::Container(seen), changes) => {
-            let seen = path(seen.as_bytes());
-            let directory = match (seen.strip_prefix(SLOT), changes) {
-                (Ok(in_slot), _) => open_directory(&files.slot, in_slot)?,
-                (Err(_), Some(changes)) => {
-                    open_directory(changes, seen.strip_prefix("/").unwrap_or(seen))?
-                }
-                (Err(_), None) => return Ok(None),
-            };
-            let links = beneath(&directory, seen)?;
-            Area::new(directory, true, links)
-        }
-    };
-    Ok(Some(area))
-}
-
-/// The inputs that the working directory began with.
-fn input_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>> {
-    let Some(inputs) = files
-        .inputs
-        .as_ref()
-        .filter(|_| order.directory == WorkingDirectory::Slot)
-    else {
-        return Ok(None);
-    };
-    let links = LinkView::Beneath {
-        base: inputs.try_clone()?,
-        area: PathBuf::new(),
-        seen: "/zg/in".into(),
-    };
-    Ok(Some(Area::new(inputs.try_clone()?, false, links)))
-}
-
-/// Returns the outputs, and the files of the working directory whose names are taken.
-fn find<'a>(
-    order: &PackOrder,
+/// Finds the outputs, and the files of the working directory whose names are taken.
+fn find<'a, 'm>(
+    order: &'a PackOrder,
     out: Option<&'a Area>,
-    work: Option<&'a Area>,
-    inputs: Option<&'a Area>,
-    manifest: &mut PackManifest,
-) -> (Vec<FoundOutput<'a>>, Vec<FoundOutput<'a>>) {
+    written: &'a WrittenAreas,
+    manifest: &'m mut PackManifest,
+) -> Finder<'a, 'm> {
     let is_live = order.scope == PackScope::Save;
     let keeps_caches = order
         .patterns
         .iter()
         .any(|pattern| pattern.to_string_lossy().contains(PYTHON_CACHE));
     let leftovers = Leftovers {
-        work,
-        inputs,
+        areas: written.work.iter().chain(&written.outer).collect(),
         keeps_caches,
-        objects: order.objects.clone(),
-        objects_time_ns: order.objects_time_ns,
+        order,
     };
     let mut finder = Finder {
         found: BTreeMap::new(),
@@ -259,12 +146,14 @@ fn find<'a>(
         manifest,
         is_live,
         is_full: false,
+        deleted: Vec::new(),
     };
 
     if let Some(out) = out {
         finder.add_all(out);
     }
 
+    let work = written.work.as_ref().map(|work| &work.changes);
     let mut is_success = order.scope == PackScope::Results;
     for pattern in order.patterns.iter().filter(|_| !is_live) {
         let is_matched = work.is_some_and(|work| finder.add_matches(work, pattern.as_bytes()));
@@ -278,10 +167,15 @@ fn find<'a>(
     }
 
     // If the program failed, or a pattern was mistyped, the other files may be wanted too.
-    if let Some(work) =
-        work.filter(|work| work.is_disposable && (order.patterns.is_empty() || !is_success))
-    {
-        finder.add_all(work);
+    if order.patterns.is_empty() || !is_success {
+        let outer = written.outer.iter().map(|outer| &outer.changes);
+        for area in work
+            .filter(|work| work.is_disposable)
+            .into_iter()
+            .chain(outer)
+        {
+            finder.add_all(area);
+        }
     }
 
     finder.drop_input_directories();
@@ -293,7 +187,7 @@ fn find<'a>(
         &out.into_iter().chain(work).collect::<Vec<_>>(),
         is_required,
     );
-    (finder.found.into_values().collect(), finder.shadowed)
+    finder
 }
 
 struct PackWriter<'a> {
@@ -431,7 +325,7 @@ impl PackWriter<'_> {
             }
 
             let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            // A small file gives back its space when it is closed.
+            // A small file gives back its space at its end.
             if is_taken && length <= 2 * RELEASE_SIZE {
                 return Ok(());
             }
@@ -454,6 +348,10 @@ impl PackWriter<'_> {
         match hashed {
             Ok(_) => self.length = end,
             Err(_) => pack.set_len(self.length)?,
+        }
+        // Closing it is not enough, because an overlay still refers to it.
+        if is_taken {
+            let _ = file.set_len(0);
         }
         hashed
     }

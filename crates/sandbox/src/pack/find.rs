@@ -22,6 +22,7 @@ use super::area::{Area, joined, parent_of, path};
 use super::check_time;
 use super::leftover::Leftovers;
 use super::manifest::{OUTPUTS_MAX, PackManifest, components, shown};
+use super::view::{deleted_with_directory, note_dropped};
 
 /// Maximum nesting of directories in the outputs.
 const DEPTH_MAX: usize = 256;
@@ -44,12 +45,14 @@ pub(super) struct Finder<'a, 'm> {
     pub(super) is_live: bool,
     /// True once `OUTPUTS_MAX` was exceeded.
     pub(super) is_full: bool,
+    /// The paths of the view that the program has deleted.
+    pub(super) deleted: Vec<PathBuf>,
 }
 
 impl<'a> Finder<'a, '_> {
     /// Adds everything in an area.
     pub(super) fn add_all(&mut self, area: &'a Area) {
-        let names = self.names_in(area, b"");
+        let names = self.names_in(area, &area.prefix);
         self.add_trees(area, names);
     }
 
@@ -127,6 +130,11 @@ impl<'a> Finder<'a, '_> {
         }
 
         let output = match self.describe(area, name) {
+            Ok(Some(_)) if self.leftovers.is_working_directory(area, name) => return false,
+            Ok(Some(_)) if self.leftovers.is_dropped(area, name) => {
+                note_dropped(area, name, self.manifest);
+                return false;
+            }
             Ok(Some(entry)) if self.leftovers.contains(area, name, entry.kind) => return false,
             Ok(Some(entry)) => FoundOutput {
                 entry,
@@ -141,6 +149,10 @@ impl<'a> Finder<'a, '_> {
         };
 
         let is_directory = output.entry.kind == EntryKind::Directory;
+        if is_directory {
+            self.find_deleted_in(area, name);
+        }
+
         let below_file = |parent| {
             self.found
                 .get(parent)
@@ -169,6 +181,17 @@ impl<'a> Finder<'a, '_> {
         is_directory
     }
 
+    fn find_deleted_in(&mut self, area: &Area, name: &[u8]) {
+        let work = self.leftovers.work_area(area);
+        let inputs = work.and_then(|work| work.inputs.as_ref());
+
+        let has_overlay = area.origin.is_some() && !self.leftovers.order.has_copies;
+        if let Some((inputs, seen)) = inputs.zip(area.seen(name)).filter(|_| has_overlay) {
+            let deleted = deleted_with_directory(area, inputs, name, &seen);
+            self.deleted.extend(deleted);
+        }
+    }
+
     /// Returns `None` for something that has no content to keep.
     fn describe(&mut self, area: &Area, name: &[u8]) -> io::Result<Option<OutputEntry>> {
         check_time()?;
@@ -181,7 +204,9 @@ impl<'a> Finder<'a, '_> {
 
         let metadata = area.metadata(name)?;
         let Some(kind) = kind_of(&metadata) else {
-            if !is_deleted_input(&metadata) {
+            if is_deleted_input(&metadata) {
+                self.deleted.extend(area.origin_of(name));
+            } else {
                 self.manifest.note(format!(
                     "'{}' is not a regular file and is not kept",
                     shown(name)
@@ -235,9 +260,12 @@ impl<'a> Finder<'a, '_> {
 
     /// Decides about each link. It stays a link if its target is kept too. Otherwise it is replaced
     /// by the file that it leads to, if that file belongs to the run. In a required area, the chunk
-    /// fails if a link leads to anything else that disappears with the run.
+    /// fails if a link leads to anything else that disappears with the run. Elsewhere, a link from
+    /// the view to the view stays a link, as it would on the user's machine.
     pub(super) fn settle_links(&mut self, areas: &[&Area], is_required: impl Fn(&Area) -> bool) {
-        let is_link = |output: &&FoundOutput<'_>| output.entry.kind == EntryKind::Symlink;
+        let is_link = |output: &&FoundOutput<'_>| {
+            output.entry.kind == EntryKind::Symlink && output.area.prefix.is_empty()
+        };
         let links: Vec<Vec<u8>> = self
             .found
             .values()
@@ -265,6 +293,16 @@ impl<'a> Finder<'a, '_> {
             let output = self.found.get_mut(&name).expect("found above");
             match (kept, last) {
                 (Some(kept), _) => output.entry.target = relative(&name, &kept),
+                (None, Some((real, _))) if area.is_in_view(&real) && !is_required(area) => {
+                    // An absolute target may be a path of the slot.
+                    let own = area.real_path().filter(|_| target.starts_with(b"/"));
+                    if let Some(inner) = own.and_then(|own| real.strip_prefix(own).ok()) {
+                        output.entry.target = relative(
+                            &name,
+                            path(inner.as_os_str().as_bytes()).as_os_str().as_bytes(),
+                        );
+                    }
+                }
                 (None, Some((real, metadata))) if metadata.is_file() && area.is_of_run(&real) => {
                     output.entry = entry(&name, EntryKind::File, &metadata);
                     output.linked = Some((target, real));
@@ -468,6 +506,7 @@ mod tests {
             LinkView::Sandbox {
                 area: dir.path().into(),
                 folders: Vec::new(),
+                roots: Vec::new(),
             },
         );
         let found = |pattern: &str| -> Vec<String> {

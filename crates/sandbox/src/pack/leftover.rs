@@ -13,60 +13,84 @@ use wire::EntryKind;
 use wire::limit::MIB;
 
 use super::area::Area;
-use super::check_time;
 use super::manifest::components;
+use super::{PackOrder, ViewAreas, check_time};
 
 pub(super) const PYTHON_CACHE: &str = "__pycache__";
 
-pub(super) struct Leftovers<'a> {
-    pub(super) work: Option<&'a Area>,
-    /// The inputs that the working directory began with.
-    pub(super) inputs: Option<&'a Area>,
-    /// True if `--output` names Python's caches.
-    pub(super) keeps_caches: bool,
-    /// See `PackOrder::objects`.
-    pub(super) objects: Vec<CString>,
-    pub(super) objects_time_ns: u64,
+/// An area in which a program has changed its inputs.
+pub(super) struct WorkArea {
+    pub(super) changes: Area,
+    /// The inputs that it began with, under the same names.
+    pub(super) inputs: Option<Area>,
 }
 
-impl Leftovers<'_> {
+pub(super) struct Leftovers<'a> {
+    /// The working directory, and the other parts of the view.
+    pub(super) areas: Vec<&'a WorkArea>,
+    /// True if `--output` names Python's caches.
+    pub(super) keeps_caches: bool,
+    pub(super) order: &'a PackOrder,
+}
+
+impl<'a> Leftovers<'a> {
+    pub(super) fn work_area(&self, area: &Area) -> Option<&'a WorkArea> {
+        let mut areas = self.areas.iter().copied();
+        areas.find(|work| std::ptr::eq(&work.changes, area))
+    }
+
     /// True for a cache of Python, an unchanged object, or a file with the content, mode and time
     /// of its input.
     pub(super) fn contains(&self, area: &Area, name: &[u8], kind: EntryKind) -> bool {
-        if !self.is_work(area) {
+        let Some(work) = self.work_area(area) else {
             return false;
-        }
+        };
+
         let is_cache =
             !self.keeps_caches && components(name).any(|name| name == PYTHON_CACHE.as_bytes());
         let is_unchanged =
             |inputs| kind == EntryKind::File && is_same_file(area, inputs, name).unwrap_or(false);
-        let time_ns = |file: Metadata| {
-            i128::from(file.mtime()) * 1_000_000_000 + i128::from(file.mtime_nsec())
-        };
-        let is_object = self.objects.iter().any(|object| object.as_bytes() == name)
-            && area
-                .metadata(name)
-                .is_ok_and(|file| time_ns(file) == self.objects_time_ns.into());
-        is_cache || is_object || self.inputs.is_some_and(is_unchanged)
+        is_cache || self.is_object(area, name) || work.inputs.as_ref().is_some_and(is_unchanged)
     }
 
-    /// True for a directory that the inputs have too, or that was made for an object.
+    fn is_object(&self, area: &Area, name: &[u8]) -> bool {
+        let has_time = |file: Metadata| {
+            let time_ns = i128::from(file.mtime()) * 1_000_000_000 + i128::from(file.mtime_nsec());
+            time_ns == self.order.objects_time_ns.into()
+        };
+        let mut objects = self.order.objects.iter();
+        objects.any(|object| object.as_bytes() == name) && area.metadata(name).is_ok_and(has_time)
+    }
+
+    /// True for a part of a view that is never kept. See `ViewAreas::drops`.
+    pub(super) fn is_dropped(&self, area: &Area, name: &[u8]) -> bool {
+        let inputs = self.work_area(area).and_then(|work| work.inputs.as_ref());
+
+        let view = self.order.view.as_ref().zip(area.origin_of(name));
+        view.is_some_and(|(view, path)| view.drops(&path, name, inputs))
+    }
+
+    /// True if an outer area has the working directory under this name.
+    pub(super) fn is_working_directory(&self, area: &Area, name: &[u8]) -> bool {
+        let directory = self.order.view.as_ref().and_then(ViewAreas::directory);
+        directory.is_some() && area.origin_of(name).as_deref() == directory
+    }
+
+    /// True for a directory that the inputs have too, or that was made for an object or a mount.
     pub(super) fn is_input_directory(&self, area: &Area, name: &[u8]) -> bool {
-        let is_above = |object: &CString| {
-            object
-                .as_bytes()
-                .strip_prefix(name)
-                .is_some_and(|it| it.starts_with(b"/"))
+        let Some(work) = self.work_area(area) else {
+            return false;
         };
-        let is_of_inputs = || {
-            self.inputs
-                .is_some_and(|inputs| inputs.metadata(name).is_ok_and(|it| it.is_dir()))
-        };
-        self.is_work(area) && (self.objects.iter().any(is_above) || is_of_inputs())
-    }
 
-    fn is_work(&self, area: &Area) -> bool {
-        self.work.is_some_and(|work| std::ptr::eq(work, area))
+        let is_above = |object: &CString| {
+            let rest = object.as_bytes().strip_prefix(name);
+            rest.is_some_and(|it| it.starts_with(b"/"))
+        };
+        let view = self.order.view.as_ref().zip(area.origin_of(name));
+        let is_directory = |inputs: &Area| inputs.metadata(name).is_ok_and(|it| it.is_dir());
+        self.order.objects.iter().any(is_above)
+            || view.is_some_and(|(view, path)| view.leads_to_place(&path))
+            || work.inputs.as_ref().is_some_and(is_directory)
     }
 }
 

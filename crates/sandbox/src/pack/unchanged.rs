@@ -5,54 +5,71 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
-
-use wire::job::as_path;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
 
 use super::area::{Area, joined};
 use super::check_time;
-use super::leftover::is_same_file;
+use super::leftover::{WorkArea, is_same_file};
 use crate::relocation::Relocation;
 use crate::stamp::Stamps;
 
-/// `inputs` is `None` if they are gone, after a restart of the worker.
+/// Returns the paths of the view that were deleted. `work` has no inputs after a restart of the
+/// worker. `inner` is its path in the directory of the copies.
 pub(super) fn unlist_unchanged(
-    work: &mut Area,
-    inputs: Option<&Area>,
+    work: &mut WorkArea,
+    inner: &Path,
     stamps: &Stamps,
     relocation: Option<&Relocation>,
-) {
+) -> Vec<PathBuf> {
+    let WorkArea { changes, inputs } = work;
     // Reading a disposable area would change the modes in it.
-    let is_disposable = std::mem::replace(&mut work.is_disposable, false);
+    let is_disposable = std::mem::replace(&mut changes.is_disposable, false);
 
     let mut search = Search {
-        work,
-        inputs,
+        work: changes,
+        inputs: inputs.as_ref(),
+        inner,
         stamps,
         relocation,
         unchanged: BTreeSet::new(),
+        deleted: Vec::new(),
     };
     // A file that cannot be examined stays listed, and its error is reported when it is packed.
-    let _ = search.visit_directory(b"");
+    let _ = search.visit_directory(&changes.prefix);
 
-    work.unlisted = search.unchanged;
-    work.is_disposable = is_disposable;
+    let deleted = search.deleted;
+    changes.unlisted = search.unchanged;
+    changes.is_disposable = is_disposable;
+    deleted
 }
 
 struct Search<'a> {
     work: &'a Area,
     inputs: Option<&'a Area>,
+    inner: &'a Path,
     stamps: &'a Stamps,
     relocation: Option<&'a Relocation>,
     unchanged: BTreeSet<Vec<u8>>,
+    deleted: Vec<PathBuf>,
 }
 
 impl Search<'_> {
     /// Returns true if all entries are unchanged.
     fn visit_directory(&mut self, directory: &[u8]) -> io::Result<bool> {
+        let names: BTreeSet<Vec<u8>> = self.work.names(directory)?.collect::<io::Result<_>>()?;
+        if let Some(inputs) = self.inputs.filter(|_| self.work.origin.is_some()) {
+            let before = inputs.names(directory).into_iter().flatten().flatten();
+            for name in before.filter(|name| !names.contains(name)) {
+                let path = self.work.origin_of(&joined(directory, &name));
+                self.deleted.extend(path);
+            }
+        }
+
         let mut are_unchanged = true;
-        for name in self.work.names(directory)? {
+        for name in names {
             check_time()?;
-            let path = joined(directory, &name?);
+            let path = joined(directory, &name);
             if self.visit(&path).unwrap_or(false) {
                 self.unchanged.insert(path);
             } else {
@@ -65,7 +82,8 @@ impl Search<'_> {
     /// Returns true if the file, link or directory is unchanged.
     fn visit(&mut self, path: &[u8]) -> io::Result<bool> {
         let found = self.work.metadata(path)?;
-        let has_stamp = self.stamps.vouch_for(path, &found);
+        let copy = self.copy_path(path);
+        let has_stamp = self.stamps.vouch_for(copy.as_os_str().as_bytes(), &found);
 
         match self.inputs {
             _ if has_stamp && !found.is_dir() => Ok(true),
@@ -83,12 +101,17 @@ impl Search<'_> {
         }
     }
 
+    /// The path of a name in the directory of the copies.
+    fn copy_path(&self, name: &[u8]) -> PathBuf {
+        self.inner.join(self.work.inner(name))
+    }
+
     /// True if a file differs from its input only by the path of the folder.
     fn is_relocated(&self, inputs: &Area, path: &[u8]) -> io::Result<bool> {
         let length = inputs.metadata(path)?.len();
         let Some(relocation) = self
             .relocation
-            .filter(|it| it.covers(as_path(path), length))
+            .filter(|it| it.covers(&self.copy_path(path), length))
         else {
             return Ok(false);
         };

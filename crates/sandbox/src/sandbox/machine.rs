@@ -54,6 +54,17 @@ impl Sandbox {
         Ok((directory, real))
     }
 
+    /// Opens a directory of the machine that a job shares. The caller has taken on the job's user.
+    /// The hidden paths in it stay covered, because it is opened in the sandbox.
+    pub(super) fn open_shared(&self, path: &Path) -> Result<OwnedFd, Errno> {
+        let (directory, real) = self.open_directory(path)?;
+        let has_hidden = self.hidden.iter().any(|hidden| hidden.starts_with(&real));
+        if has_hidden && is_temporary(&real) {
+            return Err(Errno::ACCESS);
+        }
+        Ok(directory)
+    }
+
     /// Returns the real path of a file of the machine, which need not exist yet. Refuses the files
     /// that a sandbox hides.
     fn resolve(&self, host: &OwnedFd, path: &Path) -> Result<PathBuf, Errno> {
@@ -81,7 +92,7 @@ impl Sandbox {
     /// room that was made for it, may cover the machine's file.
     fn has_mounts_beside(&self, real: &Path) -> bool {
         let top = real.iter().nth(1);
-        self.view
+        self.mounts
             .shown
             .iter()
             .any(|shown| as_path(shown.at.to_bytes()).iter().nth(1) == top)

@@ -37,6 +37,7 @@ impl Client {
                 self.on_reply(fixed.request, fixed.index, reply, context.now)
             }
             ToClient::Answer(answer, body) => {
+                self.on_questions(from, answer.request, body, context);
                 self.on_answer(answer.request, answer.index, body, context.now)
             }
             ToClient::WatchBatch(batch, body) => self.on_watch_batch(&batch, body, context),
@@ -85,6 +86,9 @@ impl Client {
         );
 
         let chunk_count = submitted.plan.chunk_count;
+        if submitted.plan.spec.project.view.is_some() {
+            self.start_answering(index, context.now);
+        }
         self.acknowledge(pending, index, context.now);
         if context.random.happens(WATCHED_PER_MILLE) {
             // A job that depends on an ended job may end in the entry that accepts it.

@@ -1,7 +1,7 @@
 //! The random requests of a client.
 
 use wire::job::Dependency;
-use wire::{DependencyKind, Duration, JobId};
+use wire::{AccountId, DependencyKind, Duration, JobId};
 
 use super::{Client, ClientLoad, ClientRequest, JobPlan, PROGRAM, tenants};
 use crate::context::TurnContext;
@@ -21,6 +21,8 @@ const FOLLOWS_PER_MILLE: u64 = 200;
 /// Jobs per thousand that work on the machine's paths, and that may not be repeated.
 const SHARED_PATHS_PER_MILLE: u64 = 200;
 const UNREPEATABLE_PER_MILLE: u64 = 50;
+/// Jobs per thousand whose chunks ask about their view.
+const ASKING_PER_MILLE: u64 = 150;
 
 impl Client {
     /// Sends the requests that are due, and draws the time of the next ones.
@@ -139,6 +141,11 @@ impl Client {
                 && !plan.spec.has_host_options();
             if self.has_tenants && self.setup.is_empty() && is_plain {
                 plan.owner = *context.random.pick(&tenants::accounts());
+            }
+
+            let is_own = plan.owner == AccountId::First && plan.spec.redundancy.is_none();
+            if is_own && context.random.happens(ASKING_PER_MILLE) {
+                plan.behaviour.answers_max = context.random.between(1, 4);
             }
             self.submit(plan, context);
         }

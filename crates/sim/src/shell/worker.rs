@@ -1,13 +1,15 @@
 //! The simulated shell of a worker. Programs are simulated; file transfers use the real code of
 //! `content`.
 
+mod questions;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use wire::job::Input;
 use wire::record::{NodeRecord, WorkerOffer};
 use wire::result::Bundle;
 use wire::{
-    AccountId, Duration, FileClass, FixedPart, Instant, JobId, PeerId, Resources, Role,
+    AccountId, Duration, FileClass, FileId, FixedPart, Instant, JobId, PeerId, Resources, Role,
     SessionReply, ToClient, WallTime,
 };
 use worker::core::{
@@ -34,11 +36,27 @@ const FAILED_STARTS_PER_MILLE: u64 = 20;
 /// An event that the shell delivers after a delay.
 #[derive(Debug)]
 enum Delayed {
-    Connecting { server: Host },
-    Connected { server: Host },
-    Exited { run: u64, end: RunEnd },
-    Collected { run: u64, is_kept: bool },
-    Staged { job: JobId },
+    Connecting {
+        server: Host,
+    },
+    Connected {
+        server: Host,
+    },
+    Exited {
+        run: u64,
+        end: RunEnd,
+    },
+    Collected {
+        run: u64,
+        is_kept: bool,
+    },
+    Staged {
+        job: JobId,
+    },
+    /// A run that waits for an answer asks again.
+    Ask {
+        run: u64,
+    },
 }
 
 /// A chunk whose program is about to be started.
@@ -59,6 +77,8 @@ struct SimProgram {
     started_at: Instant,
     /// How it ends as soon as it is thawed.
     frozen_end: Option<RunEnd>,
+    /// Set while it waits for an answer: how it will end, and how long it then takes.
+    blocked: Option<(RunEnd, Duration)>,
 }
 
 /// What a run takes, according to its job and the action that started it.
@@ -98,6 +118,10 @@ pub struct WorkerShell {
     upload_queue: VecDeque<(JobId, u64)>,
     upload: Option<(SimUpload, Vec<(u64, Bundle)>)>,
     transfers: u64,
+    /// The answers about the view of each job.
+    answers: BTreeMap<JobId, Vec<FileId>>,
+    /// For each open query about a view: its job, and the number of answers that were known.
+    queries: BTreeMap<u64, (JobId, usize)>,
     /// The load balancers to which it is connected.
     load_balancers: Vec<Host>,
     /// Starts and ends of programs, for the trace.
@@ -157,6 +181,8 @@ impl WorkerShell {
             upload_queue: VecDeque::new(),
             upload: None,
             transfers: 0,
+            answers: BTreeMap::new(),
+            queries: BTreeMap::new(),
             load_balancers: Vec::new(),
             notes: Vec::new(),
         }
@@ -177,7 +203,9 @@ impl WorkerShell {
         if self.storages.contains(&host) {
             return self.receive_from_storage(host, first, content, context);
         }
-        self.step(Event::Received { from, frame: first }, context);
+        if !self.receive_news(first, context) {
+            self.step(Event::Received { from, frame: first }, context);
+        }
     }
 
     pub fn due(&mut self, number: u64, context: &mut TurnContext<'_>) {
@@ -198,6 +226,7 @@ impl WorkerShell {
                 self.step(Event::Collected { run, is_kept }, context)
             }
             Delayed::Staged { job } => self.step(Event::Staged { job }, context),
+            Delayed::Ask { run } => self.ask(run, context),
         }
     }
 
@@ -303,6 +332,7 @@ impl WorkerShell {
             Action::RemoveJob { job } => {
                 self.jobs.remove(&job);
                 self.staging.remove(&job);
+                self.answers.remove(&job);
             }
             Action::Start {
                 run,
@@ -539,6 +569,7 @@ impl WorkerShell {
         let fails = context.random.happens(behaviour.fail_per_mille)
             || u64::from(attempt) <= behaviour.fail_attempt_max;
 
+        let end = RunEnd::Code(if fails { 3 } else { 0 });
         let program = SimProgram {
             number,
             job,
@@ -546,14 +577,10 @@ impl WorkerShell {
             behaviour,
             started_at: context.now,
             frozen_end: None,
+            blocked: Some((end, behaviour.duration(chunk, context.random))),
         };
         self.programs.insert(run, program);
-        let end = RunEnd::Code(if fails { 3 } else { 0 });
-        self.delay_by(
-            behaviour.duration(chunk, context.random),
-            Delayed::Exited { run, end },
-            context,
-        );
+        self.ask(run, context);
     }
 
     fn exited(&mut self, run: u64, end: RunEnd, context: &mut TurnContext<'_>) {

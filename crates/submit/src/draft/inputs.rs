@@ -93,12 +93,13 @@ impl DraftBuilder<'_> {
         request: &mut JobRequest,
     ) -> Result<Vec<JobMount>, Failure> {
         let mut mounts = Vec::new();
-        for word in request
-            .software
-            .extract_if(.., |word| FutureResults::parse(word).is_some())
-            .collect::<Vec<Text>>()
-        {
-            let wanted = FutureResults::parse(&word).expect("it was selected for that");
+        for word in std::mem::take(&mut request.software) {
+            let Some(wanted) = FutureResults::parse(&word) else {
+                let message = format!("--software {word} is not the result of a job");
+                return Err(Failure::usage(message).hint(format!(
+                    "Chunks see your files: put its bin into PATH, and add --input {word} if it is outside your home"
+                )));
+            };
             let inner = inner_path(Path::new(wanted.path)).filter(|_| wanted.target.is_none());
             let wrong = || {
                 Failure::usage(format!("--software {word} does not name a directory"))
@@ -127,7 +128,10 @@ impl DraftBuilder<'_> {
                 .or(spec.host.cwd.as_deref())
                 .map_or(Path::new(WORK_DIRECTORY), as_path);
 
-            let path = folder.join(inner.ok_or_else(wrong)?);
+            let directory = folder.iter().chain(spec.project.subdirectory());
+            let path = directory
+                .collect::<PathBuf>()
+                .join(inner.ok_or_else(wrong)?);
             request.input.push(Text(
                 [
                     &word.0[..],

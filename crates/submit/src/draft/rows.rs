@@ -7,7 +7,6 @@ use wire::FileId;
 use wire::job::TableFactor;
 
 use super::DraftBuilder;
-use crate::project::UnkeyedFiles;
 use crate::results::PlacedInput;
 use crate::table::{Cells, LocalRows, RemoteRows};
 use crate::transfer::{self, Transfers};
@@ -62,21 +61,6 @@ impl DraftBuilder<'_> {
             }
         }
         Ok(rows)
-    }
-
-    pub(super) fn unkeyed_files(
-        &mut self,
-        request: &JobRequest,
-        rows: &LocalRows,
-    ) -> Result<UnkeyedFiles, Failure> {
-        let mut unkeyed = UnkeyedFiles::new(request, rows)?;
-        for word in request.each_parents() {
-            unkeyed.rows.inherit(
-                word.parse()
-                    .or_else(|_| self.connection.job(&word).map(|job| job.job))?,
-            );
-        }
-        Ok(unkeyed)
     }
 }
 

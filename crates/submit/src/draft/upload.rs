@@ -6,13 +6,23 @@ use std::path::Path;
 use client::quantity::size_text;
 use client::report::Failure;
 use client::request::Text;
-use client::{HashIndex, InputSource, JobRequest, LocalTree, Staged, Trust, shape, stage_reader};
-use wire::job::Project;
+use client::{
+    ClientError, HashIndex, InputSource, JobRequest, LISTING_LAYER_PATH, LocalTree, Staged, Trust,
+    shape, stage_reader,
+};
+use wire::job::{COPY_HINT, Project};
 
-use super::{DraftBuilder, NO_FOLDER, has_folder};
+use super::{DraftBuilder, has_folder};
 use crate::local::{is_stdin, source};
 use crate::project::ProjectPlan;
 use crate::results::PlacedInput;
+
+/// A tree or a layer whose files have been hashed.
+pub(super) struct ReadTree {
+    pub tree: LocalTree,
+    /// Its name in the line that says what was sent; `None` = it has only names.
+    title: Option<String>,
+}
 
 impl DraftBuilder<'_> {
     /// Hashes the local files of a job, and makes them its inputs.
@@ -21,91 +31,41 @@ impl DraftBuilder<'_> {
         request: &mut JobRequest,
         plan: ProjectPlan,
     ) -> Result<(), Failure> {
-        let ProjectPlan {
-            project,
-            trees,
-            remarks,
-            notes,
-            lacks_folder,
-            row_files: _,
-        } = plan;
-        let has_own = request.places.is_some() && project != Project::default();
-        if has_own
-            || has_folder(request) && trees.iter().any(|tree| tree.paths.contains(&Vec::new()))
-        {
-            let hint = "Store them with zg file put, and add them as --input UUID:PATH";
-            return Err(Failure::usage(
-                "this definition has its folder already, so local files cannot be added",
-            )
-            .hint(hint));
+        let has_own = request.places.is_some() && plan.project != Project::default();
+        if has_own || has_folder(request) && plan.trees.iter().any(|it| it.path.is_empty()) {
+            let message = "this definition has its folder already, so local files cannot be added";
+            return Err(Failure::usage(message)
+                .hint("Store them with zg file put, and add them as --input UUID:PATH"));
         }
-        if project != Project::default() {
-            request.places = Some(project.into());
+        if plan.project != Project::default() {
+            request.places = Some(plan.project.into());
         }
 
-        let mut titles = Vec::new();
-        for planned in trees {
-            let tree = LocalTree::read(
-                &planned.root,
-                &planned.set,
-                &mut HashIndex::of_sent(&planned.root),
-            )?;
-            for path in planned.paths {
-                request
-                    .input
-                    .push(self.input(PlacedInput::new(tree.staged(), path)));
-            }
+        for planned in plan.trees {
+            let index = &mut HashIndex::of_sent(&planned.root);
+            let tree = LocalTree::read(&planned.root, planned.set, index)?;
+            let title = planned.title.unwrap_or_else(|| "the inputs".into());
+            let title = (planned.path != LISTING_LAYER_PATH).then_some(title);
 
-            titles.extend(
-                planned
-                    .title
-                    .iter()
-                    .map(|title| format!("{title} ({})", shape::tree_text(tree.tree()))),
-            );
+            let input = self.input(PlacedInput::new(tree.staged(), planned.path));
+            request.input.push(input);
             if self
                 .trees
                 .iter()
-                .all(|(known, _)| known.staged() != tree.staged())
+                .all(|it| it.tree.staged() != tree.staged())
             {
-                self.trees.push((tree, planned.title.is_some()));
+                self.trees.push(ReadTree { tree, title });
             }
         }
 
-        self.add_notes(&titles, remarks, notes);
-
-        if lacks_folder && self.prepared.graph.jobs.is_empty() {
-            let line = NO_FOLDER.to_owned();
-            // A program that finds an empty folder may well succeed, so a person is told at once.
-            if self.notes.is_watched() {
-                self.sent.push(line);
-            } else {
-                self.prepared.advice.push(line);
+        for note in plan.notes {
+            let line = format!("zg: {note}");
+            if !self.prepared.notes.contains(&line) {
+                self.prepared.notes.push(line);
             }
         }
+        self.left = self.left.take().or(plan.left);
         Ok(())
-    }
-
-    /// Adds the line about what a job sends, and its further notes, unless an earlier job had the
-    /// same.
-    fn add_notes(&mut self, titles: &[String], remarks: Vec<String>, notes: Vec<String>) {
-        let sent = (!titles.is_empty()).then(|| format!("sent {}", titles.join(", ")));
-        let line = sent
-            .into_iter()
-            .chain(remarks)
-            .collect::<Vec<String>>()
-            .join("; ");
-
-        for line in [line]
-            .into_iter()
-            .chain(notes)
-            .filter(|line| !line.is_empty())
-            .map(|line| format!("zg: {line}"))
-        {
-            if !self.sent.contains(&line) {
-                self.sent.push(line.clone());
-                self.prepared.advice.push(line);
-            }
-        }
     }
 
     /// Replaces the paths of the program, the image and standard input.
@@ -169,7 +129,8 @@ impl DraftBuilder<'_> {
         let notes = self.notes;
         if !self.files.is_empty() || !self.trees.is_empty() || self.stdin.is_some() {
             // The masters check this too, but only after the upload.
-            self.connection.check_fit(&self.prepared.graph.jobs)?;
+            let checked = self.connection.check_fit(&self.prepared.graph.jobs);
+            checked.map_err(|error| self.with_left(error))?;
         }
 
         let files: Vec<(&Path, Staged)> = self
@@ -191,15 +152,7 @@ impl DraftBuilder<'_> {
             ));
         }
 
-        for (tree, is_named) in &self.trees {
-            self.connection.on_progress = notes.transfer_progress(self.connection.clock());
-            if self.connection.put_tree(tree, Trust::Known)? && !is_named {
-                notes.note(&format!(
-                    "zg: sent the inputs ({})",
-                    shape::tree_text(tree.tree())
-                ));
-            }
-        }
+        self.upload_trees()?;
         for (content, staged) in std::mem::take(&mut self.tables)
             .into_iter()
             .chain(self.stdin.take())
@@ -209,8 +162,40 @@ impl DraftBuilder<'_> {
         }
 
         self.connection.on_progress = None;
-        for line in &self.sent {
+        for line in &self.prepared.notes {
             notes.note(line);
+        }
+        Ok(())
+    }
+
+    /// Names the files that keep a job from workers that cannot mount.
+    fn with_left(&self, error: ClientError) -> Failure {
+        let mut failure = Failure::from(error);
+        if let Some(left) = &self.left {
+            let hint = format!("{COPY_HINT}: {left}");
+            failure.message = failure.message.replace(COPY_HINT, &hint);
+        }
+        failure
+    }
+
+    fn upload_trees(&mut self) -> Result<(), Failure> {
+        let mut sent = Vec::new();
+        for ReadTree { tree, title } in &mut self.trees {
+            let planned = tree.staged();
+            self.connection.on_progress = self.notes.transfer_progress(self.connection.clock());
+            let is_new = self.connection.put_tree(tree, Trust::Known)?;
+
+            for draft in &mut self.prepared.graph.jobs {
+                draft.replace_input(planned.file, tree.staged());
+            }
+            if let Some(title) = title.as_ref().filter(|_| is_new) {
+                sent.push(format!("{title} ({})", shape::tree_text(tree.tree())));
+            }
+        }
+
+        // A script may read the program's standard error.
+        if !sent.is_empty() && self.notes.is_watched() {
+            self.notes.note(&format!("zg: sent {}", sent.join(", ")));
         }
         Ok(())
     }

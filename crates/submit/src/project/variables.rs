@@ -1,5 +1,5 @@
-//! The variables of this shell that a job gets. By default these are only those that find software,
-//! the locale and the time zone, so that no secret travels by accident.
+//! The variables of this shell that a job gets: all, except those of this session or machine, and
+//! those that look secret.
 
 use std::env;
 use std::ffi::OsStr;
@@ -8,49 +8,46 @@ use std::path::Path;
 use client::JobRequest;
 use client::report::Failure;
 use client::request::{Text, Variable};
-use wire::job::{Project, TemplateNames, replace};
+use wire::job::{TemplateNames, replace};
 
-use super::software;
+use crate::view::git;
 
-const DEFAULT: [&str; 27] = [
-    "PATH",
-    "LD_LIBRARY_PATH",
-    "LIBRARY_PATH",
-    "CPATH",
-    "PKG_CONFIG_PATH",
-    "PYTHONPATH",
-    "PYTHONHOME",
-    "PYTHONNOUSERSITE",
-    "VIRTUAL_ENV",
-    "CONDA_PREFIX",
-    "CONDA_DEFAULT_ENV",
-    "R_HOME",
-    "R_LIBS",
-    "R_LIBS_USER",
-    "R_LIBS_SITE",
-    "PERL5LIB",
-    "JULIA_PROJECT",
-    "JULIA_LOAD_PATH",
-    "JULIA_DEPOT_PATH",
-    "JAVA_HOME",
-    "CLASSPATH",
-    "NODE_PATH",
-    "GEM_HOME",
-    "GEM_PATH",
-    "LANG",
-    "LANGUAGE",
-    "TZ",
+/// Names that describe this session or machine. `*` stands for any text, at one end.
+#[rustfmt::skip]
+const OF_MACHINE: &[&str] = &[
+    // The login and its terminal.
+    "SSH_*", "SUDO_*", "XDG_RUNTIME_DIR", "XDG_SESSION_*", "XDG_SEAT*", "XDG_VTNR", "DBUS_*",
+    "XDG_CURRENT_DESKTOP", "DESKTOP_SESSION", "SESSION_MANAGER", "GNOME_*", "KDE_*", "DISPLAY",
+    "WAYLAND_DISPLAY", "XAUTHORITY", "WINDOWID", "TERM", "TERM_*", "TERMCAP", "COLORTERM", "COLUMNS",
+    "LINES", "LS_COLORS", "TMUX*", "STY", "WINDOW", "KITTY_*", "ITERM_*", "KONSOLE_*", "VTE_VERSION",
+    "VSCODE_*", "WSL*", "WT_*", "JPY_*", "GPG_*", "*_ASKPASS", "KRB5CCNAME", "MAIL", "MOTD_SHOWN",
+    "PS1", "PROMPT_COMMAND", "HIST*", "HOSTNAME", "HOST", "INVOCATION_ID", "JOURNAL_STREAM",
+    "SYSTEMD_EXEC_PID", "MEMORY_PRESSURE_*", "NOTIFY_SOCKET", "LISTEN_*", "MAKEFLAGS", "MFLAGS",
+    "MAKELEVEL", "STARSHIP_*", "ATUIN_*", "DIRENV_*", "TMP", "TEMP", "TEMPDIR", "DOCKER_HOST",
+    // Schedulers, and this cluster.
+    "SLURM*", "PBS_*", "LSB_*", "LSF_*", "SGE_*", "OMPI_COMM_*", "PMI_*", "PMIX_*", "KUBERNETES_*",
+    "ZG_*",
+    // Proxies, devices, and the sizes of pools.
+    "*_PROXY", "*_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL", "*_NUM_THREADS", "*_MAX_THREADS",
+    "OMP_THREAD_LIMIT", "VECLIB_MAXIMUM_THREADS", "GOMAXPROCS", "*_CPU_COUNT", "MC_CORES",
+    "R_PARALLELLY_*",
 ];
-/// The categories of the locale. Other names with `LC_` carry all kinds of values through ssh.
-const LOCALE: [&str; 7] = [
-    "LC_ALL",
-    "LC_COLLATE",
-    "LC_CTYPE",
-    "LC_MESSAGES",
-    "LC_MONETARY",
-    "LC_NUMERIC",
-    "LC_TIME",
+/// Names that are true of a job only if it has a view.
+const OF_USER: [&str; 4] = ["HOME", "USER", "LOGNAME", "XDG_*"];
+/// A name looks secret if one of its words ends in one of these, or is one of `SECRET_WORDS`.
+#[rustfmt::skip]
+const SECRET_ENDINGS: [&str; 9] = [
+    "TOKEN", "SECRET", "PASSWORD", "PASSWD", "PASSPHRASE", "APIKEY", "CREDENTIAL", "CREDENTIALS",
+    "WEBHOOK",
 ];
+const SECRET_WORDS: [&str; 8] = ["KEY", "PASS", "PW", "PWD", "AUTH", "PAT", "COOKIE", "DSN"];
+/// The beginnings of well-known kinds of tokens and keys.
+#[rustfmt::skip]
+const SECRET_VALUES: [&str; 10] = [
+    "ghp_", "gho_", "github_pat_", "glpat-", "hf_", "sk-", "xoxb-", "AKIA", "eyJ", "-----BEGIN",
+];
+/// A shorter value is no token of those kinds.
+const TOKEN_LENGTH_MIN: usize = 20;
 
 /// True for a variable that describes this shell or the job that this process runs in, and that no
 /// job inherits.
@@ -117,43 +114,160 @@ fn fill(variable: &mut Variable) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Adds the variables that are sent by default. If the program is unknown here, the worker's own
-/// `PATH` has to find it.
-pub(super) fn add_defaults(request: &mut JobRequest, project: &Project, is_program_unknown: bool) {
+/// Adds the variables that are sent by default, and returns a note on those that look secret. If
+/// the program is unknown here, the worker's own `PATH` has to find it.
+pub(super) fn add_defaults(
+    request: &mut JobRequest,
+    has_view: bool,
+    is_program_unknown: bool,
+) -> Option<String> {
+    let mut secret = Vec::new();
     for (name, value) in env::vars_os() {
         let text = name.to_string_lossy();
-        let is_listed = DEFAULT.iter().chain(&LOCALE).any(|listed| *listed == text);
-        // Activating a conda environment sets such variables, for certificates or data.
-        let mut software = project
-            .mounts
-            .iter()
-            .filter(|mount| software::is_environment(mount.path()));
-        let is_of_software = !is_own_variable(&text)
-            && software.any(|mount| Path::new(&value).starts_with(mount.path()));
-        if (is_listed || is_of_software) && !(is_program_unknown && text == "PATH") {
+        let is_true_there = !is_own_variable(&text)
+            && !matches_any(OF_MACHINE, &text.to_uppercase())
+            && (has_view || !matches_any(&OF_USER, &text))
+            && !(is_program_unknown && text == "PATH");
+        if !is_true_there || has(request, &Text::from(&name)) {
+            continue;
+        }
+
+        if looks_secret(&text, &value.to_string_lossy()) {
+            secret.push(text.into_owned());
+        } else {
             add(request, name, value);
         }
     }
+
     // What an unset variable means here, so that the worker's own settings do not apply.
     add(request, "LANG", "C");
     let zone = Path::new("/etc/localtime").read_link().unwrap_or_default();
     if let Some((_, zone)) = zone.to_string_lossy().split_once("zoneinfo/") {
         add(request, "TZ", zone);
     }
+    if has_view {
+        add_git_settings(request);
+    }
+
+    secret.sort();
+    let subject = if secret.len() == 1 {
+        "it looks"
+    } else {
+        "they look"
+    };
+    (!secret.is_empty()).then(|| {
+        let names = secret.join(", ");
+        format!("not sent, because {subject} secret: {names}. Use --secret NAME or --env NAME")
+    })
+}
+
+fn matches_any(patterns: &[&str], name: &str) -> bool {
+    patterns.iter().any(|it| wire::view::matches_name(it, name))
+}
+
+fn looks_secret(name: &str, value: &str) -> bool {
+    let name = name.to_uppercase();
+    let is_secret_word = |word: &str| {
+        SECRET_WORDS.contains(&word) || SECRET_ENDINGS.iter().any(|end| word.ends_with(end))
+    };
+    // A password may be a number, but a switch or a count is no secret.
+    let is_number = value.len() < 8 && value.parse::<f64>().is_ok() && !name.contains("PASS");
+    let is_switch = ["", "true", "false", "yes", "no"].contains(&&*value.to_lowercase());
+    let is_setting = is_number || is_switch || name.starts_with("GIT_CONFIG_KEY_");
+    let is_named = name.split('_').any(is_secret_word) && !is_setting;
+
+    let is_token = value.len() >= TOKEN_LENGTH_MIN
+        && SECRET_VALUES.iter().any(|start| value.starts_with(start));
+    is_named || is_token || has_password(value)
+}
+
+/// True if a text has a URL with a password, or a connection string with one.
+fn has_password(value: &str) -> bool {
+    let has_in_url = value.split("://").skip(1).any(|rest| {
+        let host = rest.split(['/', ' ']).next().unwrap_or_default();
+        host.rsplit_once('@')
+            .is_some_and(|(user, _)| user.contains(':') || user.len() >= TOKEN_LENGTH_MIN)
+    });
+    let value = value.to_lowercase();
+    has_in_url || value.contains("password=") || value.contains("authorization:")
+}
+
+/// Lets git trust its index, and keeps it from writing that anew.
+fn add_git_settings(request: &mut JobRequest) {
+    const COUNT: &str = "GIT_CONFIG_COUNT";
+    let own = request.env.iter().rfind(|it| it.name.0 == COUNT.as_bytes());
+    let own = own.and_then(|it| it.value.as_ref()?.to_string().parse().ok());
+    request.env.retain(|it| it.name.0 != COUNT.as_bytes());
+
+    // git refuses to run if one of the user's settings was not sent.
+    let is_sent = |at: &usize| {
+        ["KEY", "VALUE"]
+            .iter()
+            .all(|part| has(request, &format!("GIT_CONFIG_{part}_{at}").into()))
+    };
+    let mut count = (0..own.unwrap_or(0)).take_while(is_sent).count();
+    for (key, value) in git::SETTINGS {
+        for (part, text) in [("KEY", key), ("VALUE", value)] {
+            request
+                .env
+                .push(format!("GIT_CONFIG_{part}_{count}={text}").into());
+        }
+        count += 1;
+    }
+
+    add(request, COUNT, count.to_string());
+    add(request, "GIT_OPTIONAL_LOCKS", "0");
+}
+
+/// True if the request sets this variable, or has a secret of this name.
+fn has(request: &JobRequest, name: &Text) -> bool {
+    let mut variables = request.env.iter().chain(&request.chunk_env);
+    variables.any(|variable| variable.name == *name)
+        || request.secret.iter().any(|it| it.as_bytes() == name.0)
 }
 
 /// Sets a variable, unless the request has it.
 fn add(request: &mut JobRequest, name: impl Into<Text>, value: impl Into<Text>) {
     let name = name.into();
-    if !request
-        .env
-        .iter()
-        .chain(&request.chunk_env)
-        .any(|variable| variable.name == name)
-    {
+    if !has(request, &name) {
         request.env.push(Variable {
             name,
             value: Some(value.into()),
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_look_secret_and_settings_do_not() {
+        let looks = |line: &str| {
+            let (name, value) = line.split_once('=').unwrap();
+            looks_secret(name, value)
+        };
+
+        for line in [
+            "HF_TOKEN=abc",
+            "AWS_SECRET_ACCESS_KEY=abc",
+            "PGPASSWORD=1234",
+            "wandb_api_key=abc",
+            "DATABASE_URL=postgres://ann:abc@host/db",
+            "MINE=ghp_0123456789012345678901234567890",
+        ] {
+            assert!(looks(line), "{line}");
+        }
+        for line in [
+            "MAX_TOKENS=100",
+            "LR=0.5",
+            "TOKENIZERS_PARALLELISM=false",
+            "PAD_TOKEN=0",
+            "KEYBOARD=us",
+            "ORIGIN=ssh://git@host/a",
+            "MODEL=sk-learn",
+        ] {
+            assert!(!looks(line), "{line}");
+        }
     }
 }

@@ -1,6 +1,8 @@
 //! The commands, each in a file with the name that is typed: `zg job list` is `job/list.rs`.
 
 mod alloc;
+mod allow;
+mod answer;
 mod backup;
 mod budget;
 mod chunk;
@@ -49,6 +51,9 @@ pub enum TopLevelCommand {
     Table(job::table::TableCommand),
     Cancel(job::cancel::CancelCommand),
     Explain(job::explain::ExplainCommand),
+    Allow(allow::AllowCommand),
+    #[command(hide = true)]
+    Answer(answer::AnswerCommand),
     /// Manage jobs: the daily commands, and info, hold, resubmit, ...
     #[command(subcommand)]
     Job(job::JobCommand),
@@ -136,6 +141,8 @@ impl TopLevelCommand {
             Self::Table(command) => command.execute(context),
             Self::Cancel(command) => command.execute(context),
             Self::Explain(command) => command.execute(context),
+            Self::Allow(command) => command.execute(context),
+            Self::Answer(command) => command.execute(context),
             Self::Job(command) => command.execute(context),
             Self::Chunk(command) => command.execute(context),
             Self::File(command) => command.execute(context),

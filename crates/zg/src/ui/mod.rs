@@ -8,6 +8,7 @@ pub mod label;
 pub mod nodes;
 pub mod printer;
 pub mod progress;
+pub mod questions;
 pub mod results;
 pub mod sandbox;
 pub mod screen;

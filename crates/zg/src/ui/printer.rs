@@ -72,7 +72,9 @@ pub struct Printer<'a> {
     has_unsent_program: bool,
     /// True if the job should have a sandbox.
     expects_sandbox: bool,
-    /// The workers whose lack of a sandbox was noted.
+    /// True if it should see the user's home.
+    expects_home: bool,
+    /// The workers whose lack of either was looked for.
     noted_workers: BTreeSet<NodeId>,
     /// Why the first unsuccessful chunk did not finish.
     pub reason: Option<String>,
@@ -97,6 +99,7 @@ impl<'a> Printer<'a> {
             not_found: Some(command::not_found_reason(&draft)),
             has_unsent_program: command::is_unsent(&draft.spec.project),
             expects_sandbox: sandbox::is_promised(&draft.spec),
+            expects_home: sandbox::has_home(&draft.spec),
             noted_workers: BTreeSet::new(),
             connection,
             submitted,
@@ -387,6 +390,16 @@ impl<'a> Printer<'a> {
             && self.noted_workers.insert(worker)
         {
             let line = sandbox::line(self.connection, worker);
+            self.output.note(&format!("zg: {line}"));
+        }
+
+        if self.expects_home
+            && self.output.shows_progress()
+            && let Some(worker) = sandbox::worker_with(chunk)
+            && self.noted_workers.insert(worker)
+            && let Ok(nodes) = self.connection.nodes()
+            && let Some(line) = sandbox::line_of_copies(&nodes, worker)
+        {
             self.output.note(&format!("zg: {line}"));
         }
     }

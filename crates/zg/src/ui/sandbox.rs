@@ -1,4 +1,4 @@
-//! The line that tells a user that a job ran on a worker without a sandbox.
+//! The lines that tell a user that a job ran on a worker without a sandbox, or without her home.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use client::selected::find_chunk;
 use client::{ClientError, Connection};
 use wire::abilities::Ability;
 use wire::job::JobSpec;
-use wire::record::{ChunkRecord, JobRecord};
+use wire::record::{ChunkRecord, JobRecord, NodeRecord};
 use wire::{Executor, NodeId, SandboxLevel};
 
 /// Larger jobs are not searched.
@@ -28,28 +28,65 @@ pub fn worker_without(chunk: &ChunkRecord) -> Option<NodeId> {
     chunk.node.filter(|_| was_tried && is_bare)
 }
 
-/// One line for each worker that ran chunks of the job without the sandbox that it should have had.
+/// True if the programs of the job should see the user's home.
+pub fn has_home(spec: &JobSpec) -> bool {
+    is_promised(spec)
+        && spec
+            .project
+            .view
+            .as_ref()
+            .is_some_and(|view| view.home.is_some())
+}
+
+/// The worker of a chunk whose program ran in a sandbox.
+pub fn worker_with(chunk: &ChunkRecord) -> Option<NodeId> {
+    let result = chunk
+        .result
+        .filter(|it| it.duration_us > 0 && !it.is_reused())?;
+    chunk.node.filter(|_| result.sandbox != SandboxLevel::None)
+}
+
+/// `None` if the worker mounts views. The text is not escaped.
+pub fn line_of_copies(nodes: &[NodeRecord], worker: NodeId) -> Option<String> {
+    let node = nodes.iter().find(|node| node.node == worker)?;
+    let name = node.full_name();
+    node.kind().copies_views.then(|| {
+        format!(
+            "worker {name} cannot mount your files, so chunks there had only the project and its \
+             environments, and the rest of your home was missing. See: zg node info {name}"
+        )
+    })
+}
+
+/// One line for each worker that ran chunks of the job without the sandbox or the home that they
+/// should have had.
 pub fn lines_of(connection: &mut Connection, job: &JobRecord) -> Result<Vec<String>, ClientError> {
-    let mut workers = BTreeSet::new();
+    let mut bare = BTreeSet::new();
+    let mut others = BTreeSet::new();
     if job.counts.total() <= CHUNKS_MAX {
         find_chunk(connection, job, |chunk| {
-            workers.extend(worker_without(&chunk));
+            bare.extend(worker_without(&chunk));
+            others.extend(worker_with(&chunk));
             None::<()>
         })?;
     }
 
     // Only the owner and operators can read the definition.
-    if workers.is_empty()
-        || !connection
-            .definition(job)
-            .is_ok_and(|it| is_promised(&it.spec))
-    {
+    let draft = connection.definition(job).ok();
+    let Some(spec) = draft.map(|draft| draft.spec).filter(is_promised) else {
         return Ok(Vec::new());
+    };
+
+    let mut lines: Vec<String> = bare.into_iter().map(|it| line(connection, it)).collect();
+    if has_home(&spec) {
+        let nodes = connection.nodes()?;
+        lines.extend(
+            others
+                .into_iter()
+                .filter_map(|it| line_of_copies(&nodes, it)),
+        );
     }
-    Ok(workers
-        .into_iter()
-        .map(|worker| line(connection, worker))
-        .collect())
+    Ok(lines)
 }
 
 /// Names the worker, the consequence and the cure. The text is not escaped.

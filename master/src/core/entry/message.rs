@@ -69,6 +69,9 @@ impl<'a> LogRequest<'a> {
             ToMaster::ChangeJob(fixed, body) => {
                 JobChange::parse(fixed.job_uuid, body).map(Self::ChangeJob)
             }
+            ToMaster::AnswerView(fixed, body) => {
+                Ok(Self::AnswerView(fixed.job_uuid, Record::from_record(body)?))
+            }
             ToMaster::AdoptResults(fixed, body) => {
                 Adoption::parse(fixed.job_uuid, body).map(Self::Adopt)
             }

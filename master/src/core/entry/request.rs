@@ -8,6 +8,7 @@ use wire::job::{JobAdditions, JobBody, JobSpec};
 use wire::record::{AdmittedKey, ChunkItem, NodeRecord, Seal, StoredFile};
 use wire::run::Run;
 use wire::suspicion::Suspicion;
+use wire::view::ViewAnswer;
 use wire::{
     BootNonce, ChunkRange, ClientKey, DecodeError, DropFiles, FileId, Hash, JobId, Lost, NodeId,
     StatusState, WallTime,
@@ -47,6 +48,10 @@ pub enum LogRequest<'a> {
     ChangeAccess(AccessChange),
     Share(JobShare),
     ChangeJob(JobChange),
+    AddQuestions(NewQuestions),
+    AnswerView(JobId, ViewAnswer),
+    /// Ends the wait of this job's chunks for answers.
+    GiveUpQuestions(JobId),
     Adopt(Adoption),
     StoreSecret(Box<EncryptedSecret>),
     ShareKey(KeyShares),
@@ -261,6 +266,15 @@ pub struct JobShare {
 pub struct JobChange {
     pub job: JobId,
     pub step: JobStep,
+}
+
+/// Paths of a job's view that a worker waits for.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct NewQuestions {
+    #[bilrost(1)]
+    pub job: JobId,
+    #[bilrost(tag(2), encoding(plainbytes))]
+    pub paths: Vec<Vec<u8>>,
 }
 
 /// Results of an earlier job that become the results of the same chunks of `job`.

@@ -56,7 +56,14 @@ impl Core {
 
     pub(super) fn file_users(&self, by: Caller, list: &ListFileUsers) -> Page<JobRecord> {
         let files = self.state.files.with_trees(list.file);
-        let uses_it = |job: &&AcceptedJob| job.references().iter().any(|file| files.contains(file));
+        let uses_it = |job: &&AcceptedJob| {
+            let used = if owns(by, job) {
+                job.references()
+            } else {
+                job.shared_references()
+            };
+            used.iter().any(|file| files.contains(file))
+        };
         let users = self
             .state
             .jobs
@@ -155,7 +162,7 @@ impl Core {
             files_lost: files_lost as u64,
             owner: job.owner,
             control: job.control,
-            blocked: job.blocked_count(),
+            blocked: job.count_open(&job.dependencies.blocked()),
             waits_for: waits_for.into_iter().collect(),
             unmet: job.unmet,
             cpus_milli: job.settings.limits.cpus_milli,
@@ -179,6 +186,7 @@ impl Core {
             tags: job.settings.tags.clone(),
             wrong_chunk: job.wrong_chunk.filter(|_| !job.is_hidden),
             ran_on_own_workers: job.ran_on_own_workers(),
+            open_questions: job.questions.open.len() as u32,
         }
     }
 
@@ -196,10 +204,11 @@ impl Core {
     }
 }
 
-pub(super) fn inputs(job: &AcceptedJob, paging: Paging) -> Page<StoredInput> {
+pub(super) fn inputs(by: Caller, job: &AcceptedJob, paging: Paging) -> Page<StoredInput> {
     by_position(
         job.described_inputs()
             .into_iter()
+            .filter(|(_, input)| !input.is_layer() || owns(by, job))
             .map(|(file, input)| StoredInput { file, input }),
         paging,
     )

@@ -40,7 +40,7 @@ impl JobOrGraph<'_> {
 
 impl Core {
     /// The job with this uuid, if the caller may see it. A worker sees the jobs that it needs.
-    pub(super) fn job(&self, by: Caller, id: JobId) -> Result<&AcceptedJob, ErrorReply> {
+    pub(in crate::core) fn job(&self, by: Caller, id: JobId) -> Result<&AcceptedJob, ErrorReply> {
         let is_needed =
             |job| matches!(by, Caller::Worker(audience) if self.state.is_job_needed(audience, job));
         let job = self

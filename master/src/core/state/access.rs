@@ -132,6 +132,7 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         | ToMaster::ChangeAccess(..)
         | ToMaster::ShareJob(..)
         | ToMaster::ChangeJob(..)
+        | ToMaster::AnswerView(..)
         | ToMaster::AdoptResults(..)
         | ToMaster::LedgerCommand(..)
         | ToMaster::Lost(..) => Ok(()),
@@ -185,6 +186,7 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
         | AnyQuestion::GetJob(_)
         | AnyQuestion::ListChunks(_)
         | AnyQuestion::ListSegments(_)
+        | AnyQuestion::AskView(_)
         | AnyQuestion::ListRemains(_) => return Ok(()),
         AnyQuestion::ListJobs(_)
         | AnyQuestion::FindJob(_)
@@ -209,6 +211,7 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
         | AnyQuestion::ListBudgets(_)
         | AnyQuestion::ListProjects(_)
         | AnyQuestion::ReadJournal(_)
+        | AnyQuestion::ListAsking(_)
         | AnyQuestion::GetDefinition(_) => (!is_worker, "clients"),
         AnyQuestion::CheckShown(_) | AnyQuestion::CheckStored(_) => {
             (is_worker || is_operator, "workers")
@@ -333,7 +336,9 @@ fn check_account(
                 .try_for_each(|submit| check_id(state, account, submit.job))
         }
         LogRequest::Cancel(cancel) => check_owner(state, account, cancel.job),
-        LogRequest::Forget(job) => check_owner(state, account, *job),
+        LogRequest::Forget(job) | LogRequest::AnswerView(job, _) => {
+            check_owner(state, account, *job)
+        }
         LogRequest::Share(share) => check_owner(state, account, share.job),
         LogRequest::ChangeJob(JobChange {
             step: JobStep::SetUrgent(true),
@@ -376,6 +381,8 @@ fn check_account(
         | LogRequest::Lease(_)
         | LogRequest::GiveUp(_)
         | LogRequest::Meter(_)
+        | LogRequest::AddQuestions(_)
+        | LogRequest::GiveUpQuestions(_)
         | LogRequest::GrantEpoch(_)
         | LogRequest::ArchiveSegment(_)
         | LogRequest::ArchiveShard(_)
@@ -478,6 +485,7 @@ fn check_scope(scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutc
             | LogRequest::Forget(_)
             | LogRequest::Share(_)
             | LogRequest::ChangeJob(_)
+            | LogRequest::AnswerView(..)
             | LogRequest::Adopt(_)
             | LogRequest::RecordFile(_)
             | LogRequest::Pin(..)

@@ -136,6 +136,9 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
             foreign_job_text(state, account, "rerun", earlier)
         }
         LogRequest::Share(_)
+        | LogRequest::AddQuestions(_)
+        | LogRequest::AnswerView(..)
+        | LogRequest::GiveUpQuestions(_)
         | LogRequest::Results(_)
         | LogRequest::Register(_)
         | LogRequest::Lost(..)

@@ -134,7 +134,7 @@ impl State {
         }
         let job = &self.jobs[&id];
         if !job.shared_with.is_empty() && !files.is_empty() {
-            let references = job.references();
+            let references = job.shared_references();
             self.hide_files(id, files.iter().copied());
             self.show_files(id, references);
         }

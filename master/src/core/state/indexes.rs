@@ -80,7 +80,7 @@ impl State {
             .iter()
             .filter(|(_, job)| !job.shared_with.is_empty())
         {
-            for file in job.references() {
+            for file in job.shared_references() {
                 found.entry(file).or_default().insert(*id);
             }
         }

@@ -25,6 +25,7 @@ use super::super::entry::Submit;
 use super::canceled::CanceledRuns;
 use super::consistency::require;
 use super::job_settings::JobSettings;
+use super::questions::ViewQuestions;
 use super::results::ResultRuns;
 use super::tries::TryMap;
 use changes::TERMINAL;
@@ -164,6 +165,8 @@ pub struct AcceptedJob {
     /// By chunk, the leased and the canceled runs that are not known to be gone.
     #[bilrost(41)]
     pub holders: BTreeMap<u32, Holder>,
+    #[bilrost(42)]
+    pub questions: ViewQuestions,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
@@ -255,6 +258,7 @@ impl AcceptedJob {
             last_failure: None,
             pinned_owner: None,
             holders: BTreeMap::new(),
+            questions: ViewQuestions::default(),
         }
     }
 
@@ -283,20 +287,29 @@ impl AcceptedJob {
         self.finished_at.expect("the job has ended")
     }
 
-    /// The files that the job references: its inputs until it ends, and its outputs, remains and
-    /// segments.
+    /// The files that its programs may read: its inputs, and the answers about its view.
+    pub fn readable_files(&self) -> impl Iterator<Item = FileId> {
+        let inputs = self.input_files().iter();
+        inputs.chain(&self.questions.answers).copied()
+    }
+
+    /// The files that the job references: `readable_files` until it ends, and its outputs, remains
+    /// and segments.
     pub fn references(&self) -> Vec<FileId> {
-        let inputs = if self.is_live() {
-            self.input_files()
-        } else {
-            &[]
-        };
-        inputs
-            .iter()
-            .chain(&self.files)
-            .chain(&self.remains.files)
-            .copied()
-            .collect()
+        let inputs = self.is_live().then(|| self.readable_files());
+        inputs.into_iter().flatten().chain(self.made()).collect()
+    }
+
+    /// Those of `references` that sharing the job gives: all but its view.
+    pub fn shared_references(&self) -> Vec<FileId> {
+        let inputs = self.is_live().then(|| self.described_inputs());
+        let shared = inputs.into_iter().flatten();
+        let shared = shared.filter_map(|(file, input)| (!input.is_layer()).then_some(file));
+        shared.chain(self.made()).collect()
+    }
+
+    fn made(&self) -> impl Iterator<Item = FileId> {
+        self.files.iter().chain(&self.remains.files).copied()
     }
 
     /// The settings for load balancers: the job's own, limited by budgets and by the fund that pays
@@ -410,13 +423,21 @@ impl AcceptedJob {
         }
     }
 
-    /// Number of open chunks that wait for other jobs.
+    /// The chunks that wait for other jobs, or for an answer about the view.
+    pub fn blocked(&self) -> ChunkSet {
+        let mut blocked = self.dependencies.blocked();
+        blocked.union_with(&self.questions.held);
+        blocked
+    }
+
+    /// Number of the open chunks among `blocked`.
     pub fn blocked_count(&self) -> u64 {
-        self.dependencies
-            .blocked()
-            .ranges()
-            .map(|range| self.open.count_in(range))
-            .sum()
+        self.count_open(&self.blocked())
+    }
+
+    /// Number of these chunks that have not ended.
+    pub fn count_open(&self, chunks: &ChunkSet) -> u64 {
+        chunks.ranges().map(|range| self.open.count_in(range)).sum()
     }
 
     /// The terminal state of a chunk. `None` if it has not ended.

@@ -111,7 +111,7 @@ impl State {
             job.shared_with.remove(&with)
         };
 
-        let files = job.references();
+        let files = job.shared_references();
         if job.shared_with.is_empty() {
             self.hide_files(id, files)
         } else {

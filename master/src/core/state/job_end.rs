@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use wire::JobId;
 use wire::event::LogEvent;
+use wire::{FileId, JobId};
 
 use super::job::{EndedChunks, JobChanges, event_ranges};
 use super::timed_job::TimedJob;
@@ -79,7 +79,7 @@ impl State {
         self.tallies.end(known);
         self.meter.close(known);
         self.redundant.remove(&job);
-        let inputs = known.input_files().to_vec();
+        let inputs: Vec<FileId> = known.readable_files().collect();
         if let Some(at) = known.control.begin_at {
             self.begins.remove(&TimedJob::new(at, job));
         }

@@ -5,6 +5,7 @@ use wire::job::{
     RetryPolicy, TRANSFER_NAME, Tags,
 };
 use wire::result::ChunkResult;
+use wire::view::ViewOrigin;
 use wire::{ArraySpec, Cause, JobId};
 
 use super::tries::Tries;
@@ -52,6 +53,8 @@ pub struct JobSettings {
     pub copy: Option<Box<JobCopy>>,
     /// Set if this job is a reserved container.
     pub port: Option<u32>,
+    /// Set if this job has a view.
+    pub view: Option<Box<ViewOrigin>>,
 }
 
 impl JobSettings {
@@ -86,6 +89,7 @@ impl JobSettings {
     }
 
     pub fn new(spec: &JobSpec, additions: &JobAdditions, chunk_count: u32) -> Self {
+        let view = spec.project.view.as_ref();
         Self {
             chunk_count,
             name: spec.name.clone(),
@@ -114,6 +118,7 @@ impl JobSettings {
             redundancy: spec.redundancy,
             copy: additions.copy.clone().map(Box::new),
             port: additions.service.as_ref().map(|service| service.port),
+            view: view.map(|view| Box::new(view.origin.clone())),
         }
     }
 
@@ -125,13 +130,16 @@ impl JobSettings {
         };
         let is_cut_short = matches!(
             result.cause,
-            Cause::Requeued | Cause::Interrupted | Cause::WorkerEnded
+            Cause::Requeued | Cause::Interrupted | Cause::WorkerEnded | Cause::Unanswered
         );
         if is_cut_short && self.runs_once() && result.duration_us > 0 {
             return None;
         }
 
-        if matches!(result.cause, Cause::Requeued | Cause::Interrupted) {
+        if matches!(
+            result.cause,
+            Cause::Requeued | Cause::Interrupted | Cause::Unanswered
+        ) {
             return Some(Tries {
                 stops: tries.stops + 1,
                 ..next

@@ -47,9 +47,8 @@ impl State {
                 || job.files.contains(&file) && job.definition_file != Some(file)
         };
         self.served_jobs(audience).any(|job| {
-            job.input_files()
-                .iter()
-                .any(|input| *input == file || self.files.has_part(*input, file))
+            job.readable_files()
+                .any(|input| input == file || self.files.has_part(input, file))
                 || job.remains.files.contains(&file)
                 || job
                     .settings

@@ -1,5 +1,5 @@
 //! Answers the kernel's lookups. Those of stored files by id, and of results that are not listed
-//! yet, wait for storage.
+//! yet, wait for storage. Those in a directory of a view that is not listed wait for an answer.
 
 use std::sync::Arc;
 use std::thread;
@@ -48,6 +48,11 @@ impl<K: Kernel> FileServer<K> {
         reader: u32,
         then: impl FnOnce(Result<(), i32>) + Send + 'static,
     ) {
+        let missing = self.inodes().missing(inode);
+        if let Some(missing) = missing {
+            return self.when_answered(inode, missing, reader, Box::new(then));
+        }
+
         if self.inodes().unlisted(inode).is_none() {
             return then(Ok(()));
         }

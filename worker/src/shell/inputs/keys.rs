@@ -12,8 +12,9 @@ use wire::job::{
     FactorRows, JobCache, JobSpec, JobTable, MountKind, Project, TableFactor, equal_values_before,
 };
 use wire::result::Bundle;
-use wire::tree::Tree;
+use wire::tree::{EntryState, Tree};
 use wire::variables::is_ours;
+use wire::view::{JobView, ViewOrigin};
 use wire::{ChunkRange, ChunkState, EntryKind, Hash, JobId, Record};
 
 use super::layout::{InputLayout, stored_input};
@@ -56,7 +57,7 @@ impl KeyHasher {
     }
 
     /// Adds what a tree has below `path`, depth first.
-    fn add_tree(&mut self, path: &[u8], tree: &Tree<Vec<u8>>) {
+    fn add_tree(&mut self, path: &[u8], tree: &Tree<impl AsRef<[u8]>>) {
         let entries = tree.entries();
         let mut open: Vec<(Vec<u8>, usize)> = tree
             .children(&entries[0])
@@ -72,6 +73,17 @@ impl KeyHasher {
                 entry.mode(),
                 &[&entry.hash().0, tree.target(entry)].concat(),
             );
+            // Programs such as `make` compare the times of a view's files.
+            if tree.is_layer() && entry.kind() == EntryKind::File {
+                let time = entry.modified();
+                self.add("time", &[&time.s.to_le_bytes(), &time.ns.to_le_bytes()]);
+            }
+            // A run that uses more of a file than its size asks, and then loses its key.
+            if entry.state() != EntryState::Present {
+                let is_file = entry.kind() == EntryKind::File;
+                let length = if is_file { entry.length() } else { 0 };
+                self.add("state", &[&[entry.state() as u8], &length.to_le_bytes()]);
+            }
             open.extend(
                 tree.children(entry)
                     .rev()
@@ -138,11 +150,16 @@ impl Stager {
             .filter(|mount| mount.kind != MountKind::ChunkFiles)
             .cloned()
             .collect();
+        let view = project.view.clone().map(|view| JobView {
+            origin: ViewOrigin::default(),
+            ..view
+        });
         key.add(
             "project",
             &[&Project {
                 mounts,
                 chunk_inputs: Vec::new(),
+                view,
                 ..project.clone()
             }
             .to_record()],
@@ -193,7 +210,7 @@ impl Stager {
             key.add("output", &[&pattern]);
         }
 
-        if spec.shows_chunk_numbers() {
+        if spec.keys_chunk_numbers() {
             key.add(
                 "chunk",
                 &[
@@ -228,6 +245,11 @@ impl Stager {
     }
 
     fn add_inputs(&self, key: &mut KeyHasher, layout: &InputLayout) -> Result<(), InputError> {
+        for layer in layout.view.iter().flat_map(|view| view.kind.trees()) {
+            key.add("layer", &[]);
+            key.add_tree(b"", layer.tree());
+        }
+
         let mut inputs: Vec<&InputFile> = layout.files.iter().collect();
         inputs.sort_by_key(|input| &input.path);
         inputs.into_iter().try_for_each(|input| {

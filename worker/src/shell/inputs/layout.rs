@@ -4,29 +4,42 @@ use std::os::unix::ffi::OsStrExt;
 
 use content::{SEALED_AT, Wanted};
 use wire::job::{
-    CHUNK_FILES_PATH, FilePlace, MountKind, ROOT_PATH, TABLE_PATH, TableFactor, TableRow, as_path,
-    check_path,
+    CHUNK_FILES_PATH, FilePlace, Input, MountKind, ROOT_PATH, TABLE_PATH, TableFactor, TableRow,
+    as_path, check_path,
 };
 use wire::tree::{Entry, EntryKind, EntryTime, Tree};
 use wire::{FileAddress, FileId, bytes_text};
 
 use super::stage::{InputFile, StagedJob, Stager};
 use crate::core::JobDetails;
+use crate::mount::PublishedInput;
 use crate::shell::directory::{WORK_PLACE, place_of};
 use crate::shell::runs::chunk_run::ChunkRun;
+use crate::shell::runs::isolation::{Isolation, ViewMode};
 use crate::supply::InputError;
 
 /// Inputs with their paths relative to `ChunkRun::job_files`.
 pub(super) struct InputLayout {
+    /// The job's view, if it is mounted.
+    pub(super) view: Option<PublishedInput>,
     pub(super) files: Vec<InputFile>,
     /// Directories that must exist, because something is mounted there or from there.
     pub(super) directories: Vec<Vec<u8>>,
 }
 
 impl InputLayout {
-    fn new(job: &JobDetails, files: Vec<InputFile>) -> Self {
+    fn new(job: &JobDetails, files: Vec<InputFile>, isolation: Isolation) -> Self {
         let project = &job.spec.project;
-        let mut directories = vec![WORK_PLACE.to_vec()];
+        let mut layout = Self {
+            view: None,
+            files,
+            directories: vec![WORK_PLACE.to_vec()],
+        };
+        if matches!(isolation.view, Some(ViewMode::Whole | ViewMode::Folder)) {
+            return layout;
+        }
+
+        let directories = &mut layout.directories;
         let inner = project
             .mounts
             .iter()
@@ -39,7 +52,16 @@ impl InputLayout {
             .map(|mount| &mount.path)
             .chain(&project.folder);
         directories.extend(paths.map(|path| [ROOT_PATH, path].concat()));
-        Self { files, directories }
+
+        // A mount may be a single file.
+        let is_file = |path: &Vec<u8>| {
+            layout
+                .files
+                .iter()
+                .any(|it| !it.is_tree && it.path == *path)
+        };
+        directories.retain(|path| !is_file(path));
+        layout
     }
 
     /// The inputs in the working directory, each with its path in there.
@@ -58,6 +80,7 @@ impl Stager {
     pub(super) fn job_layout(
         &self,
         job: &JobDetails,
+        isolation: Isolation,
     ) -> Result<(InputLayout, StagedJob), InputError> {
         let mut staged = StagedJob {
             modified: (SEALED_AT.as_secs() as i64).into(),
@@ -92,7 +115,23 @@ impl Stager {
         }
 
         files.extend(self.result_files(job, None)?);
-        Ok((InputLayout::new(job, files), staged))
+        let Some(spec) = &job.spec.project.view else {
+            return Ok((InputLayout::new(job, files, isolation), staged));
+        };
+
+        let view = self.stage_view(job, spec, isolation)?;
+        view.place_all(job, isolation, &mut files)?;
+        if isolation.view == Some(ViewMode::Copied) {
+            files.splice(..0, view.copied_inputs(job)?);
+        }
+
+        let mut layout = InputLayout::new(job, files, isolation);
+        layout.view = view.published(isolation);
+        staged.modified = just_after(EntryTime::of_nanoseconds(
+            spec.origin.listed_at.0.saturating_mul(1_000),
+        ));
+        staged.view = Some(view);
+        Ok((layout, staged))
     }
 
     fn decode_tree(&self, input: &InputFile) -> Result<Tree<Vec<u8>>, InputError> {
@@ -103,51 +142,26 @@ impl Stager {
     }
 
     /// The inputs that only this run's chunk has.
-    pub(super) fn chunk_layout(&self, run: &ChunkRun) -> Result<InputLayout, InputError> {
-        let spec = &run.job.spec;
+    pub(super) fn chunk_layout(
+        &self,
+        run: &ChunkRun,
+        isolation: Isolation,
+    ) -> Result<InputLayout, InputError> {
         let mut files = self.result_files(&run.job, Some(run.chunk))?;
-        for wanted in &spec.project.chunk_inputs {
-            let tree = run
-                .staged
-                .chunk_files
-                .as_ref()
-                .ok_or("the files of single chunks are not staged")?;
-            let path = run.values().argument(&wanted.path);
-            let submit_dir = as_path(spec.command.submit_dir.as_deref().unwrap_or(b"/"));
-            let place = spec.project.locate(submit_dir, as_path(&path));
-
-            let to = match (&wanted.to, &place) {
-                (Some(to), _) => place_of(&run.values().argument(to)),
-                (None, FilePlace::Inside(inner)) => {
-                    [WORK_PLACE, b"/", inner.as_os_str().as_bytes()].concat()
-                }
-                (None, FilePlace::Outside(_)) => place.input_path(),
-            };
-            if to == WORK_PLACE {
-                return Err(format!("'{}' has no name", bytes_text(&path)).into());
-            }
-            check_path(&to).map_err(InputError::lasting)?;
-
-            let found = tree
-                .find_path(place.key().as_os_str().as_bytes())
-                .and_then(|at| part_of(tree, at, to));
-            files.push(
-                found
-                    .ok_or_else(|| format!("'{}' was not sent with the job", bytes_text(&path)))?,
-            );
+        match &run.staged.view {
+            Some(view) => view.add_row_inputs(run, isolation, &mut files)?,
+            None => files.extend(row_inputs(run)?),
         }
 
-        let mut layout = InputLayout::new(&run.job, files);
-        if !spec
-            .project
-            .mounts
-            .iter()
-            .any(|mount| mount.kind == MountKind::ChunkFiles)
-        {
-            layout
-                .directories
-                .retain(|path| !path.starts_with(ROOT_PATH));
-        }
+        let mut layout = InputLayout::new(&run.job, files, isolation);
+        let mounts = &run.job.spec.project.mounts;
+        let is_own = |path: &[u8]| {
+            let mut own = mounts.iter().filter(|it| it.kind == MountKind::ChunkFiles);
+            own.any(|it| path.strip_prefix(ROOT_PATH) == Some(&it.path))
+        };
+        layout
+            .directories
+            .retain(|path| !path.starts_with(ROOT_PATH) || is_own(path));
         Ok(layout)
     }
 
@@ -176,12 +190,54 @@ impl Stager {
     }
 }
 
-/// The stored inputs of a job, without its program and its image.
+/// The files of a run's row, in a job without a view.
+fn row_inputs(run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
+    let spec = &run.job.spec;
+
+    let mut files = Vec::new();
+    for wanted in &spec.project.chunk_inputs {
+        let tree = run
+            .staged
+            .chunk_files
+            .as_ref()
+            .ok_or("the files of single chunks are not staged")?;
+        let path = run.values().argument(&wanted.path);
+        let submit_dir = as_path(spec.command.submit_dir.as_deref().unwrap_or(b"/"));
+        let place = spec.project.locate(submit_dir, as_path(&path));
+
+        let to = match (&wanted.to, &place) {
+            (Some(to), _) => place_of(&run.values().argument(to)),
+            (None, FilePlace::Inside(inner)) => {
+                [WORK_PLACE, b"/", inner.as_os_str().as_bytes()].concat()
+            }
+            (None, FilePlace::Outside(_)) => place.input_path(),
+        };
+        if to == WORK_PLACE {
+            return Err(format!("'{}' has no name", bytes_text(&path)).into());
+        }
+        check_path(&to).map_err(InputError::lasting)?;
+
+        let found = tree
+            .find_path(place.key().as_os_str().as_bytes())
+            .and_then(|at| part_of(tree, at, to));
+        files.push(
+            found.ok_or_else(|| format!("'{}' was not sent with the job", bytes_text(&path)))?,
+        );
+    }
+    Ok(files)
+}
+
+/// The stored inputs of a job, without its program, its image and its view.
 fn stored_inputs(job: &JobDetails) -> impl Iterator<Item = InputFile> {
     let spec = &job.spec;
     let is_other = |(position, _): &(usize, &FileId)| {
+        let is_layer = spec
+            .inputs
+            .files
+            .get(*position)
+            .is_some_and(Input::is_layer);
         let position = Some(*position as u32);
-        position != spec.inputs.program && position != spec.inputs.image
+        !is_layer && position != spec.inputs.program && position != spec.inputs.image
     };
     job.inputs
         .iter()
@@ -220,7 +276,11 @@ pub(super) fn stored_input(job: &JobDetails, position: usize) -> InputFile {
 }
 
 /// Makes an input of the file or directory at a position of a tree. `None` for a link.
-fn part_of(tree: &Tree<Vec<u8>>, at: usize, path: Vec<u8>) -> Option<InputFile> {
+pub(super) fn part_of(
+    tree: &Tree<impl AsRef<[u8]>>,
+    at: usize,
+    path: Vec<u8>,
+) -> Option<InputFile> {
     let entry = &tree.entries()[at];
     match entry.kind() {
         EntryKind::Directory => return Some(InputFile::of_tree(tree.subtree(at), path)),

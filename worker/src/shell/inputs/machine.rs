@@ -27,6 +27,11 @@ pub(crate) enum Unfit {
         "its venv needs Python {needed}, but {found}. Use an environment with its own Python, such as conda's"
     )]
     Python { needed: String, found: String },
+    #[error(
+        "this worker has no FUSE mount in a sandbox for it; {}",
+        wire::job::COPY_HINT
+    )]
+    NotCopyable,
 }
 
 /// Returns why the job cannot run here.

@@ -78,6 +78,17 @@ impl Shell {
             let Some(current) = &self.runs.slots.at(*slot).current else {
                 continue;
             };
+            if current
+                .run
+                .staged
+                .mounted_view()
+                .is_some_and(|view| view.has_asked())
+            {
+                missed.push(Event::Unkeyed {
+                    run: current.run.id,
+                });
+            }
+
             has_inputs |= current.mount.is_some();
             if current.mount.is_some() && current.mount != mount.current() {
                 // The run may have started without its inputs, or lost them.
@@ -98,21 +109,28 @@ impl Shell {
                         continue;
                     };
                     current.note = Some(format!("cannot read an input: {error}"));
+                    let run = current.run.id;
                     missed.push(Event::Disturbed {
-                        run: current.run.id,
-                        by: error.kind,
-                    });
-                }
-                Missed::Job(job) => missed.push(match self.runs.slots.run_with_own_inputs(job) {
-                    Some(run) => Event::Disturbed {
                         run,
                         by: error.kind,
-                    },
-                    None => Event::JobDisturbed {
-                        job,
-                        by: error.kind,
-                    },
-                }),
+                    });
+
+                    // Its program may swallow the error, and go on to wait for file after file.
+                    if current.isolation.view.is_some() && error.kind != Disturbance::Temporary {
+                        missed.push(Event::Abandoned { run });
+                    }
+                }
+                Missed::Job(job) => {
+                    let by = error.kind;
+                    let note = format!("cannot read an input: {error}");
+                    for current in self.runs.slots.runs_of_view(job) {
+                        current.note = Some(note.clone());
+                    }
+                    missed.push(match self.runs.slots.run_with_own_inputs(job) {
+                        Some(run) => Event::Disturbed { run, by },
+                        None => Event::JobDisturbed { job, by },
+                    });
+                }
             }
         }
 

@@ -45,6 +45,9 @@ impl Stager {
         let mut files = Vec::new();
         for (path, input) in layout.in_work() {
             if !environments_in(project).any(|it| as_path(path).starts_with(it)) {
+                if let Some(unfit) = self.check_links(project, as_path(path), input)? {
+                    return Ok(Some(unfit));
+                }
                 self.list_files(as_path(path), input, &mut files)?;
             }
         }
@@ -52,6 +55,8 @@ impl Stager {
             self.list_files(Path::new("for standard input"), stdin, &mut files)?;
         }
         files.retain(|file| (1..=TEXT_SIZE_MAX).contains(&file.length));
+        // Git's logs name paths, but no program opens them because of that.
+        files.retain(|file| !file.path.starts_with(".git/logs"));
 
         for file in files {
             let mut content = Vec::new();
@@ -64,6 +69,28 @@ impl Stager {
                     file: file.path,
                     folder: folder.to_owned(),
                 }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Refuses a link in the input at `path` that leads into the folder by its absolute path.
+    fn check_links(
+        &self,
+        project: &Project,
+        path: &Path,
+        input: &InputFile,
+    ) -> Result<Option<Unfit>, InputError> {
+        let bytes = input.is_tree.then(|| self.read_tree(input)).transpose()?;
+        let Some(tree) = bytes.and_then(|bytes| Tree::decode(bytes).ok()) else {
+            return Ok(None);
+        };
+
+        for (entry, file) in entries_of(&tree, path) {
+            let target = as_path(tree.target(entry));
+            if let Some(folder) = project.folder_paths().find(|it| target.starts_with(it)) {
+                let folder = folder.to_owned();
+                return Ok(Some(Unfit::NamesFolder { file, folder }));
             }
         }
         Ok(None)

@@ -20,6 +20,7 @@ use wire::array_results::ArrayResults;
 use wire::job::{CacheMark, as_path};
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::tree::{EntryTime, SIZE_MAX, Tree, TreeFile};
+use wire::view::Copying;
 use wire::{Duration, FileAddress, FileId, Hash, JobId};
 
 use super::cache::Cache;
@@ -28,18 +29,19 @@ use super::layout::InputLayout;
 use super::machine::{self, Unfit};
 use super::masters::MasterQueries;
 use super::secrets::RecentSecrets;
+use super::view::StagedView;
 use super::volumes;
 use super::written::WrittenSoftware;
 use crate::core::{Disturbance, JobDetails, KeyedRun};
 use crate::listing::Listing;
 use crate::mount::{
-    AWAITED_SIZE_MAX, Content, InputKind, InputTree, Mount, PublishedInput, TreeBytes,
+    AWAITED_SIZE_MAX, Content, InputKind, InputTree, Mount, MountedView, PublishedInput, TreeBytes,
 };
 use crate::shell::directory::{Directory, HELD_ENTRIES_MAX, WORK_PLACE, held_by_tree};
 use crate::shell::disk::mebibytes;
 use crate::shell::runs::chunk_run::{ChunkRun, shows_inputs};
 use crate::shell::runs::images::Images;
-use crate::shell::runs::isolation::{Isolation, WorkLayer};
+use crate::shell::runs::isolation::{Isolation, ViewMode, WorkLayer};
 use crate::shell::runs::program::program_name;
 use crate::shell::runs::user::UserRules;
 use crate::shell::storage::StorageList;
@@ -96,6 +98,7 @@ pub(crate) struct StagedJob {
     pub(crate) shared_inputs: Option<SharedInputs>,
     /// The files of single chunks.
     pub(super) chunk_files: Option<Tree<Vec<u8>>>,
+    pub(super) view: Option<StagedView>,
     /// The modification time of inputs that have none of their own.
     pub(crate) modified: EntryTime,
     /// Set if the job is cached.
@@ -105,6 +108,10 @@ pub(crate) struct StagedJob {
 }
 
 impl StagedJob {
+    pub(crate) fn mounted_view(&self) -> Option<&Arc<MountedView>> {
+        self.view.as_ref()?.mounted.as_ref()
+    }
+
     fn unfit(why: Unfit) -> Self {
         Self {
             unfit: Some(why),
@@ -244,9 +251,14 @@ impl Stager {
             return Ok(StagedJob::unfit(why));
         }
 
+        let copying = job.spec.project.view.as_ref().map(|view| view.copying);
+        if isolation.view == Some(ViewMode::Copied) && copying == Some(Copying::Impossible) {
+            return Ok(StagedJob::unfit(Unfit::NotCopyable));
+        }
+
         // Submitting the job may have stored a damaged input again.
         self.context.supplier.retry_damaged();
-        let (mut layout, mut staged) = self.job_layout(job)?;
+        let (mut layout, mut staged) = self.job_layout(job, isolation)?;
         staged.keys = job
             .spec
             .cache
@@ -284,10 +296,9 @@ impl Stager {
     fn prepare(&mut self, mut run: ChunkRun, isolation: Isolation) -> Result<ChunkRun, InputError> {
         self.job = run.inputs;
         run.row = self.row(&run).map_err(|error| error.about("the table"))?;
-        let layout = run
-            .job
-            .has_inputs_for_each()
-            .then(|| self.chunk_layout(&run))
+        let layout = isolation
+            .has_inputs_for_each(&run.job)
+            .then(|| self.chunk_layout(&run, isolation))
             .transpose()?;
 
         if let Some(keys) = &run.staged.keys {
@@ -406,7 +417,21 @@ impl Stager {
         }
 
         let tree = Tree::decode(bytes).map_err(|error| error.to_string())?;
-        let files: Vec<FileId> = tree.files().iter().map(TreeFile::file).collect();
+        self.check_parts(job, tree.files())
+    }
+
+    /// Refuses the stored files of a tree unless the job's owner may read them.
+    pub(super) fn check_parts(
+        &self,
+        job: &JobDetails,
+        parts: &[TreeFile],
+    ) -> Result<(), InputError> {
+        let masters = self.context.masters.as_ref();
+        let Some(masters) = masters.filter(|_| !job.account.is_first()) else {
+            return Ok(());
+        };
+
+        let files: Vec<FileId> = parts.iter().map(TreeFile::file).collect();
         masters.check_shown(job.id, &files)
     }
 
@@ -432,7 +457,11 @@ impl Stager {
         base: Option<JobId>,
         mount: &Mount,
     ) -> Result<(), InputError> {
-        let InputLayout { files, directories } = layout;
+        let InputLayout {
+            view,
+            files,
+            directories,
+        } = layout;
         let cache = &*self.context.cache;
         // Files that are fetched ahead must not evict each other.
         let mut budget = cache.size_max() / 2;
@@ -463,28 +492,29 @@ impl Stager {
             }
         }
 
-        let mut inputs = Vec::with_capacity(files.len());
+        // The other inputs lie on top of the view.
+        let mut inputs: Vec<PublishedInput> = view.into_iter().collect();
         for (input, pin) in files.into_iter().zip(&pins) {
             let kind = self
                 .describe(&input, pin.is_some())
                 .map_err(|error| error.about(input.address))?;
-            if let InputKind::Tree(tree) = &kind {
-                for (file, hash, length) in tree.files() {
-                    cache.need_for(self.job, file);
-                    if job.spec.inputs.prefetch && spend(&mut budget, length) {
-                        let wanted = Wanted {
-                            file,
-                            hash: Some(hash),
-                            length: Some(length),
-                        };
-                        self.context.supplier.want(wanted, Fetching::Whole);
-                    }
-                }
-            }
             inputs.push(PublishedInput {
                 path: input.path,
                 kind,
             });
+        }
+
+        let trees = inputs.iter().flat_map(|input| input.kind.trees());
+        for (file, hash, length) in trees.flat_map(|tree| tree.files()) {
+            cache.need_for(self.job, file);
+            if job.spec.inputs.prefetch && spend(&mut budget, length) {
+                let wanted = Wanted {
+                    file,
+                    hash: Some(hash),
+                    length: Some(length),
+                };
+                self.context.supplier.want(wanted, Fetching::Whole);
+            }
         }
 
         inputs.extend(directories.into_iter().map(|path| PublishedInput {

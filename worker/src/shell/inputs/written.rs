@@ -69,7 +69,7 @@ impl Stager {
                 )?;
             }
             let is_software = |input: &InputFile| {
-                input.is_tree && input.tree.is_none() && input.path.starts_with(ROOT_PATH)
+                input.is_tree && base.is_none() && input.path.starts_with(ROOT_PATH)
             };
             let (software, others): (Vec<&InputFile>, Vec<&InputFile>) =
                 layout.files.iter().partition(|input| is_software(input));

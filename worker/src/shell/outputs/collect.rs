@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use node::remove::metadata;
 use sandbox::directory_state::{DirState, directory_state};
-use sandbox::{NulByte, PackOrder, PackScope, WorkingDirectory, c_path, c_string};
+use sandbox::{NulByte, PackOrder, PackScope, SLOT, VIEW, WorkingDirectory, c_path, c_string};
 
 use super::outbox::{Piece, READ_SIZE_MAX, RunOutputs};
 use crate::core::{Disturbance, Event, Parcel, SlotIndex, Take};
@@ -212,9 +212,9 @@ pub(crate) fn scope_of(
     let has_error_file = || !is_untouched && !matches!(metadata(&slot.join("zg/error")), Ok(None));
     let has_files = || {
         let directories = if current.foreign_directory.is_some() {
-            &["out"][..]
+            &["out", VIEW][..]
         } else {
-            &["out", "work"]
+            &["out", "work", VIEW]
         };
         let is_declared = !current.run.job.spec.outputs.patterns.is_empty();
         is_declared || !is_untouched && directories.iter().any(|name| has_something(slot, name))
@@ -247,7 +247,11 @@ pub(crate) fn pack_order(
         Some(foreign) => WorkingDirectory::Machine(c_path(foreign)?),
     };
 
-    let view = current.isolation.view(slot);
+    let project = &current.run.job.spec.project;
+    let place = current.isolation.folder_place(project);
+    let in_view = place.starts_with(VIEW).then(|| Path::new(SLOT).join(place));
+
+    let overlay = current.isolation.machine_overlay(slot);
     let inputs = current
         .run
         .has_inputs()
@@ -266,19 +270,15 @@ pub(crate) fn pack_order(
             .into_iter()
             .map(c_string)
             .collect::<Result<_, _>>()?,
-        inputs: inputs
-            .map(|files| c_path(&files.join("zg/work")))
-            .transpose()?,
-        folders: current
-            .run
-            .job
-            .spec
-            .project
+        inputs: inputs.map(|files| c_path(&files.join("zg"))).transpose()?,
+        folders: project
             .folder_paths()
+            .chain(in_view.as_deref())
             .map(c_path)
             .collect::<Result<_, _>>()?,
         has_copies: current.isolation.layer == WorkLayer::Copies,
-        view: view.as_deref().map(c_path).transpose()?,
+        machine_overlay: overlay.as_deref().map(c_path).transpose()?,
+        view: current.view_areas.clone(),
         shared_inputs: current.run.shared_inputs.clone(),
         relocation: current.relocation(slot),
         objects: current

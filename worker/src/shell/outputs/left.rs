@@ -50,6 +50,8 @@ struct WrittenRun {
     ids: Option<Credentials>,
     #[bilrost(8)]
     has_copies: bool,
+    #[bilrost(9)]
+    view_areas: Option<sandbox::ViewAreas>,
 }
 
 impl RunRecord {
@@ -77,6 +79,7 @@ impl RunRecord {
             outputs,
             ids: current.ids.clone(),
             has_copies: current.isolation.layer == WorkLayer::Copies,
+            view_areas: current.view_areas.clone(),
         };
         let mut to = Writer::new();
         to.raw(&[1]).string(&written.to_record());
@@ -106,6 +109,7 @@ fn read(slot: &Path, number: u64) -> Result<Option<(CurrentRun, WallTime)>, Deco
         outputs,
         ids,
         has_copies,
+        view_areas,
     } = Record::from_record(from.string()?)?;
     let take = Some(Take::of_failed(outputs.keep));
     let spec = JobSpec {
@@ -129,6 +133,7 @@ fn read(slot: &Path, number: u64) -> Result<Option<(CurrentRun, WallTime)>, Deco
             ids,
             take,
             note,
+            view_areas,
             ..CurrentRun::new(run, isolation)
         },
         started_at,

@@ -7,11 +7,8 @@ use std::sync::Arc;
 
 use content::PathPattern;
 use sandbox::relocation::Relocation;
-use sandbox::{SLOT, SharedInputs, ShownDirectory, c_path, c_string};
-use wire::job::{
-    ChunkValues, MountKind, PlaceholderValues, RESERVED_PATH, ROOT_PATH, TableRow, WORK_DIRECTORY,
-    as_path,
-};
+use sandbox::{SLOT, SharedInputs, c_path};
+use wire::job::{ChunkValues, PlaceholderValues, RESERVED_PATH, TableRow, as_path};
 use wire::secret::{AssignmentProof, SecretValues};
 use wire::{Hash, JobId};
 
@@ -135,12 +132,15 @@ impl ChunkRun {
     pub(crate) fn places(&self) -> Option<Hash> {
         let spec = &self.job.spec;
         let mounts = spec.project.mounts.iter().map(|mount| &mount.path[..]);
+        let roots = spec.project.view.iter().flat_map(|view| &view.roots);
         let paths: Vec<&[u8]> = spec
             .project
             .folder
             .as_deref()
             .into_iter()
             .chain(mounts)
+            .chain(roots.map(|root| &root.path[..]))
+            .chain(spec.project.shared_paths().iter().map(Vec::as_slice))
             .collect();
         (!paths.is_empty()).then(|| {
             content::hash_bytes(&[paths.join(&0), vec![spec.host.host_tmp.into()]].concat())
@@ -160,7 +160,7 @@ impl ChunkRun {
         }
     }
 
-    /// The working directory, if it appears at the path that it has on the user's machine. `zg` is
+    /// The folder, if it appears at the path that it has on the user's machine. `zg` is
     /// the slot's directory as the program sees it.
     pub(crate) fn folder(&self, zg: &Path, image: Option<&UnpackedImage>) -> Option<&Path> {
         self.job
@@ -172,54 +172,15 @@ impl ChunkRun {
             .map(as_path)
     }
 
-    /// The directories to mount in a sandbox, each after those that it lies in.
-    pub(super) fn shown_directories(
-        &self,
-        directory: &Directory,
-    ) -> Result<Vec<ShownDirectory>, ProgramError> {
-        let project = &self.job.spec.project;
-        let mut inner = Vec::new();
-        let mut outer = Vec::new();
-        for mount in project
-            .mounts
-            .iter()
-            .filter(|mount| mount.kind != MountKind::Folder)
-        {
-            let files = if mount.kind == MountKind::ChunkFiles {
-                self.own_files(directory)
-            } else {
-                self.job_files(directory)
-            };
-            let files = Some(c_path(&files)?);
-            let source = c_string([ROOT_PATH, &mount.path].concat())?;
-            match project.inner_path(mount) {
-                Some(within) => {
-                    inner.push(ShownDirectory {
-                        files,
-                        source,
-                        at: c_path(&Path::new(WORK_DIRECTORY).join(within))?,
-                    });
-                }
-                None => outer.push(ShownDirectory {
-                    files,
-                    source,
-                    at: c_path(mount.path())?,
-                }),
-            }
-        }
+    /// The run's own working directory in the slot's directory `zg`.
+    pub(crate) fn scratch_directory(&self, zg: &Path) -> PathBuf {
+        self.in_subdirectory(&zg.join("work"))
+    }
 
-        for folder in project.folder_paths() {
-            outer.push(ShownDirectory {
-                files: None,
-                source: c_string(WORK_DIRECTORY)?,
-                at: c_path(folder)?,
-            });
-        }
-
-        inner.sort_by_key(|shown| shown.at.count_bytes());
-        outer.sort_by_key(|shown| shown.at.count_bytes());
-        inner.append(&mut outer);
-        Ok(inner)
+    /// The working directory, given a path at which its folder appears.
+    pub(super) fn in_subdirectory(&self, folder: &Path) -> PathBuf {
+        let inner = self.job.spec.project.subdirectory();
+        folder.iter().chain(inner).collect()
     }
 
     /// The line for the file of `--stderr` that says why the run is stopped. It has the form of
@@ -333,6 +294,7 @@ pub(crate) fn shows_inputs(job: &JobDetails) -> bool {
     !spec.inputs.results.is_empty()
         || !spec.project.chunk_inputs.is_empty()
         || spec.project.folder.is_some()
+        || spec.project.view.is_some()
         || !spec.project.mounts.is_empty()
         || (0..inputs.len()).any(is_visible)
 }
@@ -347,11 +309,11 @@ pub(crate) fn working_directory(
         return run.path_on_machine(cwd);
     }
     if let Some(folder) = run.folder(zg, image) {
-        return Ok(folder.to_owned());
+        return Ok(run.in_subdirectory(folder));
     }
     let of_image = image
         .and_then(|image| image.image.as_ref().ok())
         .map(|image| &image.working_directory);
     let of_image = of_image.filter(|path| path.starts_with('/') && *path != "/");
-    Ok(of_image.map_or_else(|| zg.join("work"), PathBuf::from))
+    Ok(of_image.map_or_else(|| run.scratch_directory(zg), PathBuf::from))
 }

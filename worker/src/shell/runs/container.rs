@@ -127,7 +127,10 @@ impl UnpackedImage {
     ) -> Result<Vec<BindMount>, ProgramError> {
         // With inputs, crun starts with an overlay mounted in the container's directory; see
         // `sandbox::container`.
-        let view = start.view.as_ref().map(|view| as_path(view.as_bytes()));
+        let view = start
+            .machine_overlay
+            .as_ref()
+            .map(|path| as_path(path.as_bytes()));
         let zg = match view {
             Some(view) => view.to_owned(),
             None if start.inputs.is_none() || start.copy.is_some() => slot.join("zg"),
@@ -421,6 +424,7 @@ fn write_user_files(
     let contents = ids.added_to(
         image.user_files.each_ref().map(String::as_str),
         &String::from_utf8_lossy(name),
+        sandbox::CLUSTER_USER_HOME,
     );
 
     let mut mounts = Vec::new();

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use image::Port;
-use sandbox::Credentials;
 use sandbox::relocation::Relocation;
+use sandbox::{Credentials, ViewAreas};
 
 use super::chunk_run::ChunkRun;
 use super::images::UnpackedImage;
@@ -42,6 +42,8 @@ pub(crate) struct CurrentRun {
     /// Which mount has its inputs; see `Mount::current`.
     pub(crate) mount: Option<u64>,
     pub(crate) isolation: Isolation,
+    /// Set if its job has a view.
+    pub(crate) view_areas: Option<ViewAreas>,
     /// Bytes that its copier has to write, until its program has started.
     pub(crate) bytes_being_copied: u64,
     /// The CPUs that it may use.
@@ -58,7 +60,9 @@ pub(crate) struct CurrentRun {
 
 impl CurrentRun {
     pub(crate) fn new(run: ChunkRun, isolation: Isolation) -> Self {
+        let view_areas = run.view_areas(isolation);
         Self {
+            view_areas: view_areas.expect("the paths of a view were checked"),
             run,
             ids: None,
             take: None,
@@ -80,6 +84,21 @@ impl CurrentRun {
             saving: None,
             is_recorded: false,
         }
+    }
+
+    /// Names the hidden files that its job has looked for, since they may be why it has failed.
+    pub(super) fn note_hidden_paths(&mut self) {
+        let view = self.run.staged.mounted_view();
+        let hidden = view.map(|view| view.hidden_paths()).unwrap_or_default();
+        if hidden.is_empty() || self.note.is_some() {
+            return;
+        }
+
+        let paths: Vec<_> = hidden.iter().map(|path| path.to_string_lossy()).collect();
+        self.note = Some(format!(
+            "the job has looked for hidden files: {}. See: zg allow --help",
+            paths.join(", ")
+        ));
     }
 
     /// Set if its folder is at another path, in the slot at `slot`.

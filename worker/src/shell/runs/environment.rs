@@ -14,6 +14,7 @@ use super::chunk_run::{ChunkRun, working_directory};
 use super::error::ProgramError;
 use super::gpus::{Gpus, VISIBLE_DEVICES};
 use super::images::UnpackedImage;
+use super::isolation::Isolation;
 use crate::shell::directory::Directory;
 
 /// Variables that programs inherit from the worker, each with a default in case the worker's
@@ -70,6 +71,7 @@ impl BaseEnvironment {
         &self,
         run: &ChunkRun,
         zg: &Path,
+        isolation: Isolation,
         directory: &Directory,
         image: Option<&UnpackedImage>,
     ) -> Result<Vec<CString>, ProgramError> {
@@ -99,10 +101,11 @@ impl BaseEnvironment {
         for (name, value) in self.run_variables(run, zg, directory, image)? {
             variables.set(name.as_bytes(), &value);
         }
-        if !spec.shows_chunk_numbers() {
-            variables
-                .0
-                .retain(|(name, _)| name != b"ZG_CHUNK" && name != b"ZG_CHUNK_COUNT");
+        if let Some(home) = run
+            .private_home(isolation, zg)
+            .filter(|_| !isolation.is_confined())
+        {
+            variables.set(b"HOME", home.as_os_str().as_bytes());
         }
 
         for (name, pattern) in &spec.command.chunk_environment {
@@ -164,8 +167,11 @@ impl BaseEnvironment {
         // Otherwise Python holds its output back, and loses it if the chunk is canceled.
         variables.set(b"PYTHONUNBUFFERED", b"1");
 
-        let in_sandbox = zg == Path::new(SLOT);
-        let tmp = if in_sandbox {
+        // The neighbours of a project in `/tmp` belong to its view, so they are no place for
+        // temporary files.
+        let view = run.job.spec.project.view.as_ref();
+        let parent = view.and_then(|view| view.folder()?.parent());
+        let tmp = if zg == Path::new(SLOT) && parent != Some(Path::new("/tmp")) {
             "/tmp".into()
         } else {
             zg.join("tmp")
@@ -201,10 +207,10 @@ impl BaseEnvironment {
             ("ZG_CHUNK", run.chunk_number().to_string().into()),
             ("ZG_CHUNK_COUNT", run.job.chunk_count.to_string().into()),
             ("ZG_ATTEMPT", run.attempt.to_string().into()),
-            ("ZG_INPUT_DIR", path_bytes(&inputs)),
+            ("ZG_INPUT_DIR", path_bytes(&run.in_subdirectory(&inputs))),
             ("ZG_OUTPUT_DIR", path_bytes(&zg.join("out"))),
             ("ZG_PREVIOUS_DIR", path_bytes(&previous)),
-            ("ZG_SCRATCH_DIR", path_bytes(&zg.join("work"))),
+            ("ZG_SCRATCH_DIR", path_bytes(&run.scratch_directory(zg))),
             ("ZG_ERROR_FILE", path_bytes(&zg.join("error"))),
             ("ZG_CPUS", thousandths_text(run.cpus_milli.into()).into()),
             ("ZG_MEM", run.memory.unwrap_or(0).to_string().into()),

@@ -29,7 +29,7 @@ pub(crate) enum ProgramError {
     NamesFolder(PathBuf),
     #[error(
         "its command has '..', but this worker has no sandbox, so the folder is at another path. \
-         Name {} by its absolute path",
+         Name the files in {} by their absolute paths",
         .0.display()
     )]
     LeavesFolder(PathBuf),

@@ -2,9 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use sandbox::SLOT;
+use sandbox::{SLOT, VIEW};
 use wire::SandboxLevel;
 use wire::job::{MountKind, Project};
+use wire::view::JobView;
+
+use crate::core::JobDetails;
 
 /// What gives a run with inputs a working directory of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -12,11 +15,22 @@ pub(crate) enum WorkLayer {
     /// An overlay in the namespace of its sandbox or of its container.
     #[default]
     Overlay,
-    /// An overlay on the machine, at `Directory::view`. For a run without a sandbox, and for a Docker
+    /// An overlay on the machine, at `overlay_of`. For a run without a sandbox, and for a Docker
     /// Engine, which mounts only the machine's directories.
-    View,
+    MachineOverlay,
     /// Copies in the slot.
     Copies,
+}
+
+/// How programs get the view of their job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ViewMode {
+    /// All of it is mounted, below `/zg/view`.
+    Whole,
+    /// Its folder is mounted as `/zg/work`. For an image.
+    Folder,
+    /// Its folder and `Project::mounts` become plain inputs, and nothing is asked for later.
+    Copied,
 }
 
 /// How the runs of a job are separated.
@@ -26,6 +40,8 @@ pub(crate) struct Isolation {
     pub(crate) level: SandboxLevel,
     pub(crate) has_image: bool,
     pub(crate) layer: WorkLayer,
+    /// `None` = the job has no view.
+    pub(crate) view: Option<ViewMode>,
 }
 
 impl Isolation {
@@ -34,6 +50,7 @@ impl Isolation {
         level: SandboxLevel::None,
         has_image: false,
         layer: WorkLayer::Overlay,
+        view: None,
     };
 
     pub(crate) fn has_sandbox(self) -> bool {
@@ -45,18 +62,38 @@ impl Isolation {
         self.has_sandbox() || self.has_image
     }
 
+    /// True if each chunk of the job has inputs of its own. A mounted view has the files of all
+    /// rows.
+    pub(crate) fn has_inputs_for_each(self, job: &JobDetails) -> bool {
+        let is_mounted = matches!(self.view, Some(ViewMode::Whole | ViewMode::Folder));
+        let mut results = job.spec.inputs.results.iter();
+        let mut inputs = job.spec.project.chunk_inputs.iter();
+        results.any(|result| result.is_same_chunk)
+            || inputs.any(|it| it.to.is_some() || !is_mounted)
+    }
+
+    /// The directory of the job's folder, relative to `/zg`.
+    pub(crate) fn folder_place(self, project: &Project) -> PathBuf {
+        let view = project.view.as_ref();
+        match view.and_then(JobView::folder) {
+            Some(folder) if self.view == Some(ViewMode::Whole) => place_in_view(folder),
+            Some(_) | None => "work".into(),
+        }
+    }
+
     /// The path at which programs see the subdirectory `zg` of the slot at `slot`.
     pub(crate) fn zg_directory(self, slot: &Path) -> PathBuf {
         if self.is_confined() {
             PathBuf::from(SLOT)
         } else {
-            self.view(slot).unwrap_or_else(|| slot.join("zg"))
+            self.machine_overlay(slot)
+                .unwrap_or_else(|| slot.join("zg"))
         }
     }
 
     /// The directory of the machine at which the overlay of the slot at `slot` is mounted.
-    pub(crate) fn view(self, slot: &Path) -> Option<PathBuf> {
-        (self.layer == WorkLayer::View).then(|| crate::shell::directory::view_of(slot))
+    pub(crate) fn machine_overlay(self, slot: &Path) -> Option<PathBuf> {
+        (self.layer == WorkLayer::MachineOverlay).then(|| crate::shell::directory::overlay_of(slot))
     }
 }
 
@@ -66,4 +103,9 @@ pub(crate) fn environments_in(project: &Project) -> impl Iterator<Item = &Path> 
     mounts
         .filter(|mount| matches!(mount.kind, MountKind::Software | MountKind::Prefix))
         .filter_map(|mount| project.inner_path(mount))
+}
+
+/// The place of a path of the user's machine, relative to `/zg`.
+pub(crate) fn place_in_view(path: &Path) -> PathBuf {
+    Path::new(VIEW).iter().chain(path.iter().skip(1)).collect()
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use sandbox::overlay::remove_view;
+use sandbox::overlay::remove_overlay;
 use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError, StartProgram};
 use wire::Duration;
 use wire::JobId;
@@ -40,11 +40,11 @@ impl Shell {
         lease_end: Option<u64>,
     ) {
         run.node = self.runs.environment.name.clone();
-        if run.job.has_inputs_for_each() {
+        let isolation = self.runs.isolation_of(&run.job);
+        if isolation.has_inputs_for_each(&run.job) {
             run.inputs = JobId::now();
         }
 
-        let isolation = self.runs.isolation_of(&run.job);
         let slot = self.runs.slots.open(index, &self.directory);
         // It may have been sold before a restart with other settings.
         if run.job.is_foreign && !self.runs.isolates {
@@ -83,7 +83,7 @@ impl Shell {
         let has_secrets = !run.job.spec.command.secrets.is_empty();
         run.proof = has_secrets.then(|| self.core.proof_for(index)).flatten();
         let needs_files = has_stored_row
-            || run.job.has_inputs_for_each()
+            || run.inputs != run.job.id
             || run.job.additions.service.is_some()
             || run.job.spec.cache.is_some()
             || has_secrets;
@@ -266,6 +266,11 @@ impl Shell {
                 None => copy.size,
             };
             slot.copy = Some(copy);
+        }
+
+        let current = slot.current.as_ref().expect("the slot has a run");
+        if let Some((view, link)) = current.run.staged.mounted_view().zip(slot.link.as_ref()) {
+            view.note_start(link.pid());
         }
 
         let program = start.program.to_string_lossy().into_owned();
@@ -510,6 +515,7 @@ impl Shell {
         }
 
         if end != RunEnd::Code(0) {
+            self.runs.slots.current(index).note_hidden_paths();
             // The run may have failed because it filled the disk.
             self.check_disk()?;
             if let Some(usage) = self.disk.usage_when_full(run) {
@@ -599,8 +605,8 @@ impl Shell {
             container::remove_settings(&slot.path);
         }
 
-        if let Some(view) = current.isolation.view(&slot.path) {
-            remove_view(&view);
+        if let Some(overlay) = current.isolation.machine_overlay(&slot.path) {
+            remove_overlay(&overlay);
         }
         // What an interrupted run has left among the copies may be large.
         if slot.copy.is_some() && (current.is_ending || !slot.has_process()) {
@@ -654,8 +660,9 @@ fn foreign_directory(
 ) -> Option<PathBuf> {
     let zg = isolation.zg_directory(slot);
     // A wrong path is reported when the program starts.
-    let directory = working_directory(run, &zg, image).unwrap_or_else(|_| zg.join("work"));
-    let is_own = directory == zg.join("work") || run.folder(&zg, image).is_some();
+    let own = run.scratch_directory(&zg);
+    let directory = working_directory(run, &zg, image).unwrap_or_else(|_| own.clone());
+    let is_own = directory == own || run.folder(&zg, image).is_some();
     (!is_own).then_some(directory)
 }
 

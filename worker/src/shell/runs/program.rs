@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use sandbox::relocation::names_path;
 use sandbox::{CopyOrder, SLOT, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_path, c_string};
 use wire::SessionCommand;
-use wire::job::{JobSpec, STDIN_PATH, WORK_DIRECTORY, as_path, object_columns};
+use wire::job::{JobMount, JobSpec, STDIN_PATH, WORK_DIRECTORY, as_path, object_columns};
 use wire::limit::NAME_SIZE_MAX;
+use wire::view::JobView;
 
 use super::chunk_run::{ChunkRun, working_directory};
 use super::environment::BaseEnvironment;
@@ -92,30 +93,35 @@ impl BaseEnvironment {
         }
 
         let program = program_path(job, &zg, directory, image);
-        let view = slot.isolation.view(slot.path);
+        let overlay = slot.isolation.machine_overlay(slot.path);
         let stdin = standard_input(run, directory);
         let inputs = run
             .has_inputs()
             .then(|| run.own_files(directory).join("zg"));
         let program_directory = has_program_file(job).then(|| directory.program(job.id));
+        let home = spec.project.view.as_ref().and_then(JobView::home);
+        let private_home = run.private_home(slot.isolation, &zg);
         let previous = run.has_previous.then(|| directory.previous(run.id));
 
         Ok(StartProgram {
             run: run.id,
             program: c_string(run.relocated(program.as_os_str().as_bytes(), &zg))?,
-            view: view.as_deref().map(c_path).transpose()?,
+            machine_overlay: overlay.as_deref().map(c_path).transpose()?,
+            work_inputs: Some(c_path(&slot.isolation.folder_place(&spec.project))?),
+            home: home.map(c_path).transpose()?,
+            private_home: private_home.as_deref().map(c_path).transpose()?,
             arguments: arguments
                 .into_iter()
                 .map(c_string)
                 .collect::<Result<_, _>>()?,
-            variables: self.variables(run, &zg, directory, image)?,
+            variables: self.variables(run, &zg, slot.isolation, directory, image)?,
             directory: c_path(&working_directory(run, &zg, image)?)?,
             stdin: stdin
                 .as_ref()
                 .map_or(Ok(c"/dev/null".into()), |(_, place)| c_string(&**place))?,
             stdin_files: stdin.map(|(files, _)| c_path(&files)).transpose()?,
             shown: if slot.isolation.has_sandbox() {
-                run.shown_directories(directory)?
+                run.shown_directories(directory, slot.isolation)?
             } else {
                 Vec::new()
             },
@@ -178,7 +184,7 @@ impl BaseEnvironment {
             return image.join(start, session, words, kind, path);
         }
 
-        let mut variables = self.variables(run, &zg, directory, None)?;
+        let mut variables = self.variables(run, &zg, isolation, directory, None)?;
         variables.push(kind);
         let directory = c_path(&working_directory(run, &zg, None)?)?;
         let program = words.first().cloned().ok_or(ProgramError::EmptyCommand)?;
@@ -234,7 +240,10 @@ fn program_path(
 
     match job.spec.project.program.as_deref().map(as_path) {
         // An image may have a working directory of its own.
-        Some(program) if image.is_some() => Path::new(WORK_DIRECTORY).join(program),
+        Some(program) if image.is_some() => {
+            let directory = Path::new(WORK_DIRECTORY).join(job.spec.project.subdirectory());
+            directory.join(program)
+        }
         program => program.map(Path::to_owned).unwrap_or_default(),
     }
 }
@@ -262,12 +271,18 @@ fn refuse_folder_paths(run: &ChunkRun, arguments: &[Vec<u8>]) -> Result<(), Prog
 /// Refuses arguments that lead from a folder that has moved to the files beside it.
 fn refuse_paths_upwards(run: &ChunkRun, arguments: &[Vec<u8>]) -> Result<(), ProgramError> {
     let project = &run.job.spec.project;
-    let mut mounts = project.mounts.iter();
-    let outside = mounts.find(|mount| project.in_folder(mount.path()).is_none());
+    let mut mounts = project.mounts.iter().map(JobMount::path);
+    let outside = mounts.find(|path| project.in_folder(path).is_none());
+    let parent = project
+        .view
+        .as_ref()
+        .and_then(|view| view.folder()?.parent());
 
-    match outside {
-        Some(mount) if arguments.iter().any(|argument| names_path(argument, b"..")) => {
-            Err(ProgramError::LeavesFolder(mount.path().to_owned()))
+    // From a subdirectory, `..` stays in the folder.
+    let up = vec![".."; project.subdirectory().iter().count() + 1].join("/");
+    match outside.or(parent) {
+        Some(path) if arguments.iter().any(|it| names_path(it, up.as_bytes())) => {
+            Err(ProgramError::LeavesFolder(path.to_owned()))
         }
         Some(_) | None => Ok(()),
     }

@@ -22,7 +22,7 @@ use super::current_run::CurrentRun;
 use super::images::UnpackedImage;
 use crate::core::SlotIndex;
 use crate::shell::directory::{
-    Held, held_by_tree, make_empty, make_empty_now, restore_mode, view_of,
+    Held, held_by_tree, make_empty, make_empty_now, overlay_of, restore_mode,
 };
 use crate::shell::outputs::left::RunRecord;
 use crate::shell::outputs::outbox::READ_SIZE_MAX;
@@ -110,6 +110,13 @@ impl Slot {
         self.link.is_some()
     }
 
+    /// The overlay of the last run stays mounted in the process, and keeps its deleted files.
+    pub(crate) fn end_idle_process(&mut self) {
+        if self.current.is_none() {
+            self.link = None;
+        }
+    }
+
     /// Gives the slot, which has no process, a path that none has had before.
     ///
     /// Programs without a sandbox see this path. They write it into their results, as CMake does, and
@@ -121,11 +128,11 @@ impl Slot {
         if metadata(&self.path)?.is_some() {
             fs::rename(&self.path, &path)?;
         }
-        let _ = fs::remove_dir(view_of(&self.path));
+        let _ = fs::remove_dir(overlay_of(&self.path));
         self.path = path;
         self.forget_copy();
 
-        fs::create_dir(view_of(&self.path))?;
+        fs::create_dir(overlay_of(&self.path))?;
         self.named_for = Some(job);
         Ok(())
     }
@@ -360,7 +367,7 @@ impl Slot {
             Err(_) => {
                 fs::create_dir_all(&zg)?;
                 fs::create_dir_all(self.path.join("overlay"))?;
-                fs::create_dir_all(view_of(&self.path))?;
+                fs::create_dir_all(overlay_of(&self.path))?;
             }
         }
 

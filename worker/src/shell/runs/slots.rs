@@ -225,6 +225,15 @@ impl SlotPool {
         self.slots.values_mut().find(is_its)?.current.as_mut()
     }
 
+    /// The runs that use the view of this job.
+    pub(crate) fn runs_of_view(&mut self, job: JobId) -> impl Iterator<Item = &mut CurrentRun> {
+        let runs = self
+            .slots
+            .values_mut()
+            .filter_map(|slot| slot.current.as_mut());
+        runs.filter(move |current| current.run.job.id == job && current.isolation.view.is_some())
+    }
+
     /// The run whose own inputs are published under this id.
     pub(crate) fn run_with_own_inputs(&self, inputs: JobId) -> Option<u64> {
         let mut runs = self

@@ -13,7 +13,7 @@ use crate::ClientError;
 
 /// Any bytes, such as an argument or a path. In JSON, those that are not UTF-8 are a NUL followed
 /// by their base64: no argument, name or path can contain a NUL.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Text(pub Vec<u8>);
 
 impl Text {

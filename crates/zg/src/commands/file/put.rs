@@ -54,7 +54,6 @@ impl PutCommand {
             LinkRule::Keep
         };
         let rules = WalkRules {
-            ignore_files: &[client::ZG_IGNORE],
             exclude: &exclude,
             links,
             ..WalkRules::default()
@@ -119,9 +118,9 @@ fn put_tree(
 ) -> Result<FileId, Failure> {
     let mut set = FileSet::default();
     set.add(Path::new(""), path, rules)?;
-    let tree = LocalTree::read(path, &set, &mut HashIndex::default())?;
+    let mut tree = LocalTree::read(path, set, &mut HashIndex::default())?;
     let staged = tree.staged();
-    if connection.put_tree(&tree, Trust::Nothing)? {
+    if connection.put_tree(&mut tree, Trust::Nothing)? {
         output.note(&format!(
             "stored {} ({})",
             path.display(),

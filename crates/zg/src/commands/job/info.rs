@@ -1,15 +1,25 @@
 //! `zg job info`.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
 use clap::Args;
 use client::escape::printable;
 use client::quantity::{cpus_text, size_text};
+use client::{Connection, SentFiles};
 use client::{array_text, reason, shape};
-use serde_json::Value;
+use content::view::LayerEntry;
+use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};
 use terminal::output::{Output, fields, local_time};
+use wire::EntryKind;
 use wire::record::JobRecord;
+use wire::view::looks_private;
 
 use crate::ui::jobs::{Jobs, LIST_HEADERS, list_row, one_or_all};
+
+/// The other facts about a job must not wait long for storage.
+const STORAGE_TIMEOUT: wire::Duration = wire::Duration::from_secs(1);
 
 /// Show the details of jobs
 #[derive(Args)]
@@ -30,6 +40,20 @@ impl InfoCommand {
         for job in &jobs {
             let spec = connection.request_of(job)?.map(|request| request.to_json());
             let mut text = info_text(output, job);
+
+            let is_readable = spec.as_ref().is_some_and(|it| it.contains_key("places"));
+            let sent = is_readable
+                .then(|| sent_by_place(connection, job))
+                .flatten();
+            for (position, (path, count, bytes)) in sent.iter().flatten().enumerate() {
+                let name = if position == 0 { "sent" } else { "" };
+                let files = if *count == 1 { "file" } else { "files" };
+                let path = printable(path.as_os_str().as_encoded_bytes());
+                text += &format!(
+                    "{name:<11} {path} ({count} {files}, {})\n",
+                    size_text(*bytes)
+                );
+            }
 
             let options = spec.iter().flatten().filter(|(_, value)| *value != "");
             // `info_text` has already printed these options.
@@ -59,6 +83,10 @@ impl InfoCommand {
 
             let mut value = Value::from(shape::job(job));
             value["spec"] = spec.into();
+            if let Some(sent) = sent {
+                let entry = |(path, files, length): (PathBuf, u64, u64)| json!({ "path": path.to_string_lossy(), "files": files, "length": length });
+                value["sent"] = sent.into_iter().map(entry).collect();
+            }
             values.push(value);
         }
 
@@ -66,6 +94,38 @@ impl InfoCommand {
         output.value(key, value, || texts.join("\n"));
         Ok(0)
     }
+}
+
+/// The directories of a job's view from which files were stored, with their number and bytes. `None`
+/// if it has no view, or if its files cannot be read now.
+fn sent_by_place(connection: &mut Connection, job: &JobRecord) -> Option<Vec<(PathBuf, u64, u64)>> {
+    let timeout = std::mem::replace(&mut connection.timeout, STORAGE_TIMEOUT);
+    let sent = connection.answered_files(job);
+    connection.timeout = timeout;
+
+    let SentFiles { spec, view, .. } = sent.ok()??;
+    let spec = spec.project.view?;
+
+    let mut places: BTreeMap<PathBuf, (u64, u64)> = BTreeMap::new();
+    for (layer, tree) in view.layers().enumerate() {
+        for (position, entry) in tree.entries().iter().enumerate() {
+            if entry.kind() != EntryKind::File || entry.place().is_none() {
+                continue;
+            }
+            let path = view.path(LayerEntry { layer, position });
+            let is_at_top = path.parent() == spec.folder() && !looks_private(&path);
+            let place = spec.folder().filter(|_| is_at_top);
+            let place = place.unwrap_or_else(|| spec.path_to_allow(&path));
+
+            let (count, bytes) = places.entry(place.to_owned()).or_default();
+            *count += 1;
+            *bytes += entry.length();
+        }
+    }
+
+    let places = places.into_iter();
+    let rows = places.map(|(path, (count, bytes))| (path, count, bytes));
+    Some(rows.collect())
 }
 
 fn info_text(output: &Output, job: &JobRecord) -> String {

@@ -2,12 +2,16 @@
 
 use clap::Args;
 use client::quantity::parse_duration_ms;
-use client::shape;
+use client::report::Failure;
+use client::{Connection, shape};
 use serde_json::Value;
 use terminal::context::{CommandResult, Context};
+use terminal::output::Output;
 use wire::Duration;
+use wire::record::JobRecord;
 
 use crate::ui::jobs::{Jobs, one_or_all};
+use crate::ui::questions::{self, WithoutTerminal};
 use crate::ui::wait;
 
 /// Wait for jobs and show their progress; fail if a chunk failed
@@ -33,6 +37,8 @@ impl WaitCommand {
             .timeout
             .map(|timeout| connection.clock().now() + Duration::from_millis(timeout));
         let jobs = connection.select_jobs(selector, false)?;
+        answer_for(connection, output, &jobs)?;
+
         let mut ended = Vec::new();
         for job in jobs {
             let record = wait::wait_all(connection, output, &job, deadline)?;
@@ -48,4 +54,22 @@ impl WaitCommand {
         }
         wait::report_ended(output, &ended, self.ignore_failures)
     }
+}
+
+/// Lets this computer answer the questions of the unfinished ones among these jobs.
+fn answer_for(
+    connection: &mut Connection,
+    output: &Output,
+    jobs: &[JobRecord],
+) -> Result<(), Failure> {
+    let mut ids = Vec::new();
+    for job in jobs.iter().filter(|job| !job.state.is_terminal()) {
+        ids.extend(connection.jobs_in(job)?.iter().map(|part| part.job));
+    }
+
+    if !ids.is_empty() {
+        questions::start_answering(connection.cluster(), output);
+        questions::attend(connection.cluster(), ids, WithoutTerminal::Wait);
+    }
+    Ok(())
 }

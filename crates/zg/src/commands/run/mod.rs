@@ -20,6 +20,7 @@ use crate::help;
 use crate::ui::printer::{self, PrintOptions, Printer};
 use crate::ui::progress;
 use crate::ui::progress::JobSummary;
+use crate::ui::questions::{self, WithoutTerminal};
 use crate::ui::wait::{note_reuse, wait_for_transfers};
 
 pub const EXAMPLES: &str = "\
@@ -58,7 +59,7 @@ impl RunCommand {
         if self.job.dry_run {
             self.job.print_commands(&context.output)
         } else {
-            self.run(context, Defaults::Project)
+            self.run(context, Defaults::AttendedView)
         }
     }
 
@@ -75,8 +76,8 @@ impl RunCommand {
         let PreparedJobs {
             graph,
             tables,
-            advice,
             imports,
+            ..
         } = self.job.prepare(&mut connection, job_defaults, output)?;
         self.attendance.check_jobs(&graph)?;
 
@@ -85,6 +86,11 @@ impl RunCommand {
             Some(agreement) => agreement.submit(&mut connection, &graph)?,
             None => connection.submit_graph(&graph)?,
         };
+        if questions::start_for(connection.cluster(), output, &graph.jobs) {
+            let jobs = graph.jobs.iter().map(|draft| draft.job).collect();
+            questions::attend(connection.cluster(), jobs, WithoutTerminal::Deny);
+        }
+
         let number = submitted.number;
         let is_graph = graph.jobs.len() > 1;
         note_submitted(output, submitted, is_graph);
@@ -116,7 +122,7 @@ impl RunCommand {
             agreement.as_ref(),
         )?;
         let shows_summary =
-            !is_graph && defaults == Defaults::Project && progress::is_shown(output);
+            !is_graph && defaults == Defaults::AttendedView && progress::is_shown(output);
         if !shows_summary {
             printed.summary = None;
         }
@@ -157,7 +163,7 @@ impl RunCommand {
                 "See: zg {} {number}",
                 if is_graph { "job info" } else { "chunk list" }
             );
-            printed.report_unfinished(output, &advice, hint, self.ignore_failures)?;
+            printed.report_unfinished(output, hint, self.ignore_failures)?;
         }
         Ok(if self.ignore_failures {
             missing
@@ -203,7 +209,6 @@ impl Printed {
     fn report_unfinished(
         &self,
         output: &Output,
-        advice: &[String],
         hint: String,
         ignore_failures: bool,
     ) -> Result<(), Failure> {
@@ -218,9 +223,6 @@ impl Printed {
                 .hint(hint));
         }
 
-        for line in advice {
-            output.note(line);
-        }
         if self.chunk_count > 1 && self.summary.is_none() {
             output.note(&format!("zg: {message}. {hint}"));
         }

@@ -18,6 +18,7 @@ use wire::record::JobRecord;
 use super::agreement::{check_served, wait_served};
 use crate::commands::job::get::{self, GetOptions};
 use crate::ui::printer::{PrintOptions, Printer};
+use crate::ui::questions::{self, WithoutTerminal};
 use crate::ui::wait::{self, note_reuse, wait_for_transfers};
 
 pub const HEADING: &str = "Waiting and results";
@@ -131,7 +132,7 @@ impl Attendance {
             PreparedJobs {
                 graph,
                 tables,
-                advice: Vec::new(),
+                notes: Vec::new(),
                 imports: Vec::new(),
             },
             None,
@@ -151,15 +152,20 @@ impl Attendance {
         let PreparedJobs {
             graph: GraphDraft { jobs, .. },
             tables,
-            advice,
             imports,
+            ..
         } = prepared;
+        let has_view = questions::start_for(connection.cluster(), output, &jobs);
         let puts = self.submit_puts(connection, output, submitted, &jobs)?;
         print_submitted(output, &submitted, jobs.len());
         if !self.wait && !self.follow && self.get.is_none() {
             return Ok(0);
         }
 
+        if has_view {
+            let ids = jobs.iter().map(|draft| draft.job).collect();
+            questions::attend(connection.cluster(), ids, WithoutTerminal::Wait);
+        }
         survive_restarts(connection, output, submitted.number);
         for (job, draft, table) in numbered(submitted, jobs, tables)
             .into_iter()
@@ -191,11 +197,6 @@ impl Attendance {
         let missing = self.get_results(connection, output, &ended, self.follow)?;
         wait_for_transfers(connection, output, &[imports, puts].concat())?;
         wait::summarize(connection, output, &ended, self.get.as_deref());
-        if ended.counts.failed > 0 {
-            for line in &advice {
-                output.note(line);
-            }
-        }
         Ok(wait::report_ended(output, &[ended], false)?.max(missing))
     }
 

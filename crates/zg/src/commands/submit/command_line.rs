@@ -77,7 +77,7 @@ impl JobCommandLine {
         output: &Output,
     ) -> Result<PreparedJobs, Failure> {
         if let Some(file) = &self.file {
-            return graph_file::prepare(connection, file, self.request, output);
+            return graph_file::prepare(connection, file, self.request, defaults, output);
         }
         let mut builder = DraftBuilder::new(connection, defaults, output);
         builder.add(draft::with_script_options(

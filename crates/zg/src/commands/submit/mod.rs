@@ -6,7 +6,7 @@ pub mod command_line;
 
 use clap::Args;
 use client::report::Failure;
-use submit::draft::{self, Defaults};
+use submit::draft::Defaults;
 use terminal::context::{CommandResult, Context};
 
 use crate::help;
@@ -50,7 +50,7 @@ impl SubmitCommand {
         let defaults = if agreement.is_some() {
             OpenAgreement::adapt(&mut self.job)
         } else {
-            Defaults::Project
+            Defaults::View
         };
         let prepared = self
             .job
@@ -63,13 +63,8 @@ impl SubmitCommand {
                 ));
             };
             let definition = serde_json::Value::from(connection.request_for(draft).to_json());
-            let notes: Vec<&String> = prepared
-                .advice
-                .iter()
-                .filter(|line| *line != draft::NO_FOLDER)
-                .collect();
             context.output.object(
-                serde_json::json!({ "spec": definition, "notes": notes }),
+                serde_json::json!({ "spec": definition, "notes": prepared.notes }),
                 || format!("{definition:#}\n"),
             );
             return Ok(0);

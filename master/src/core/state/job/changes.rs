@@ -31,6 +31,8 @@ pub struct JobChanges {
     pub(super) freed: Vec<ChunkRange>,
     /// Chunks that wait for a retry.
     pub(super) waiting: Vec<Retry>,
+    /// Those of them that wait for an answer about the view first.
+    pub(super) blocked: Vec<ChunkRange>,
     /// The new settings, if they changed.
     pub(super) control: Option<JobControl>,
     /// Ended chunks, by `TERMINAL` state.
@@ -107,6 +109,10 @@ impl JobChanges {
                     ranges,
                 });
             }
+        }
+
+        for ranges in event_ranges(self.blocked) {
+            events.push(LogEvent::ChunksBlocked { job, ranges });
         }
 
         for (state, ended) in TERMINAL.into_iter().zip(self.ended) {

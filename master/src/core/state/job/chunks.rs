@@ -142,9 +142,15 @@ impl AcceptedJob {
         run: &Run,
         changes: &mut JobChanges,
     ) {
+        let next_tries = |result: &ChunkResult| {
+            let is_final = result.cause == Cause::Unanswered && self.questions.is_given_up;
+            self.settings
+                .next_tries(result, tries)
+                .filter(|_| !is_final)
+        };
         let parts = run
             .within(piece)
-            .map(|(part, result)| (part, self.settings.next_tries(&result, tries)));
+            .map(|(part, result)| (part, next_tries(&result)));
         let parts: Vec<(ChunkRange, Option<Tries>)> = parts.collect();
 
         for same in parts.chunk_by(|a, b| a.1 == b.1) {
@@ -165,9 +171,19 @@ impl AcceptedJob {
                     0
                 };
                 self.wait_again(range, again, wait_ms, changes);
+                self.hold_unanswered(range, run, changes);
             } else {
                 self.accept(worker, attempt, range, run);
                 self.end(range, ChunkState::Failed, changes);
+            }
+        }
+    }
+
+    /// Holds those of these waiting chunks whose run got no answer about the view.
+    fn hold_unanswered(&mut self, range: ChunkRange, run: &Run, changes: &mut JobChanges) {
+        for (part, result) in run.within(range) {
+            if result.cause == Cause::Unanswered && self.questions.hold(part) {
+                changes.blocked.push(part);
             }
         }
     }

@@ -67,6 +67,7 @@ impl AcceptedJob {
     pub fn close(&mut self) {
         self.submit_hash = Some(Submit::hash(&self.frame));
         self.dependencies = Dependencies::default();
+        self.questions.close();
     }
 
     /// The `submit_job` message, if it was kept.
@@ -100,6 +101,7 @@ impl AcceptedJob {
             cache: spec.cache.map(|cache| JobCache {
                 earlier: Vec::new(),
                 is_chosen: cache.is_refresh(),
+                ignores_numbers: false,
             }),
             ..JobSpec::of_command([self.settings.command.clone()])
         };

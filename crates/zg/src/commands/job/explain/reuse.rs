@@ -8,13 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use client::escape::printable;
 use client::report::Failure;
 use client::selected::find_chunk;
-use client::{ClientError, Connection, JobDraft, SentChunkFiles};
+use client::{ClientError, Connection, JobDraft, SentFiles, first_difference};
 use serde_json::{Value, json};
 use submit::resume;
-use wire::job::{CHUNK_FILES_PATH, FilePlace, Input, ROOT_PATH, STDIN_PATH, TABLE_PATH, TableRow};
+use wire::job::{CHUNK_FILES_PATH, Input, ROOT_PATH, STDIN_PATH, TABLE_PATH, TableRow};
 use wire::record::JobRecord;
-use wire::tree::Tree;
-use wire::{ChunkState, EntryKind, FileId, Hash};
+use wire::{ChunkState, FileId};
 
 /// Why a chunk ran.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -147,8 +146,8 @@ struct JobComparison {
     /// The index and state of each chunk of the earlier job, by its row, or by its number if it has
     /// no table.
     counterparts: BTreeMap<Vec<u8>, (u32, ChunkState)>,
-    /// The files of single chunks, earlier and now.
-    files: Option<(SentChunkFiles, SentChunkFiles)>,
+    /// The files of the jobs, earlier and now.
+    files: Option<(SentFiles, SentFiles)>,
 }
 
 /// What two chunks with the same work share, besides their inputs.
@@ -180,12 +179,16 @@ impl JobComparison {
             None::<()>
         })?;
 
-        let files = unless_gone(connection.chunk_files(&before))?.flatten();
-        let files = files.zip(unless_gone(connection.chunk_files(&draft))?.flatten());
+        let files = unless_gone(connection.sent_files(&before))?;
+        let files = files.zip(unless_gone(connection.sent_files(&draft))?);
         let shared = match changed_option(&before, &draft) {
             None => changed_input(connection, &before, &draft)?,
             found => found,
         };
+        let shared = shared.or_else(|| {
+            let (before, now) = files.as_ref()?;
+            first_difference(&before.of_view(), &now.of_view()).map(printable)
+        });
         Ok(Self {
             number: earlier.number,
             draft,
@@ -245,25 +248,8 @@ impl JobComparison {
         let Some((before, now)) = &self.files else {
             return Ok(None);
         };
-        for ((old, _), (place, _)) in before
-            .of_chunk(earlier)?
-            .into_iter()
-            .zip(now.of_chunk(chunk)?)
-        {
-            let (FilePlace::Inside(path) | FilePlace::Outside(path)) = &place;
-            let path = path.as_os_str().as_encoded_bytes();
-            let contents = |tree: &Tree<Vec<u8>>, place: &FilePlace| {
-                let at = tree.find_path(place.key().as_os_str().as_encoded_bytes());
-                at.map(|at| contents_below(tree, at, path))
-                    .unwrap_or_default()
-            };
-            if let Some(changed) =
-                first_difference(&contents(&before.tree, &old), &contents(&now.tree, &place))
-            {
-                return Ok(Some(printable(changed)));
-            }
-        }
-        Ok(None)
+        let contents = [before.of_chunk(earlier)?, now.of_chunk(chunk)?];
+        Ok(first_difference(&contents[0], &contents[1]).map(printable))
     }
 }
 
@@ -271,7 +257,7 @@ impl JobComparison {
 fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
     let before = &earlier.spec;
     let now = &new.spec;
-    let has_count = before.shows_chunk_numbers() && before.array.count() != now.array.count();
+    let has_count = before.keys_chunk_numbers() && before.array.count() != now.array.count();
     let parts = [
         (
             before.command.arguments != now.command.arguments || earlier.program != new.program,
@@ -314,7 +300,9 @@ fn changed_input(
     let inputs = |draft: &JobDraft| -> BTreeMap<Vec<u8>, (FileId, Input)> {
         let all = draft.inputs.iter().zip(&draft.spec.inputs.files);
         let shared = all.filter(|(_, input)| {
-            input.path != CHUNK_FILES_PATH && !input.path.starts_with(TABLE_PATH)
+            input.path != CHUNK_FILES_PATH
+                && !input.is_layer()
+                && !input.path.starts_with(TABLE_PATH)
         });
         shared
             .map(|(file, it)| {
@@ -345,10 +333,10 @@ fn changed_input(
         let changed = match old?.flatten().zip(tree?.flatten()) {
             // Trees differ also if only times do.
             Some((old, tree)) => first_difference(
-                &contents_below(&old, 0, shown),
-                &contents_below(&tree, 0, shown),
+                &SentFiles::of_tree(&old, shown),
+                &SentFiles::of_tree(&tree, shown),
             )
-            .map(|it| printable(it)),
+            .map(printable),
             None if path.is_empty() => Some("the folder".into()),
             None if path == STDIN_PATH => Some("standard input".into()),
             None => Some(printable(shown.strip_prefix(b".zg/").unwrap_or(shown))),
@@ -358,37 +346,4 @@ fn changed_input(
         }
     }
     Ok(None)
-}
-
-/// The kind, mode, hash and link target at each path.
-type TreeContents = BTreeMap<Vec<u8>, (EntryKind, u32, Hash, Vec<u8>)>;
-
-/// The entry at a position of a tree, which has the path `path`, and all below it.
-fn contents_below(tree: &Tree<Vec<u8>>, at: usize, path: &[u8]) -> TreeContents {
-    let mut contents = TreeContents::new();
-    let mut open = vec![(at, path.to_vec())];
-    while let Some((at, path)) = open.pop() {
-        let entry = &tree.entries()[at];
-        let slash = if path.is_empty() { &b""[..] } else { b"/" };
-        open.extend(
-            tree.children(entry)
-                .map(|at| (at, [&path, slash, tree.name(&tree.entries()[at])].concat())),
-        );
-        contents.insert(
-            path,
-            (
-                entry.kind(),
-                entry.mode(),
-                entry.hash(),
-                tree.target(entry).to_vec(),
-            ),
-        );
-    }
-    contents
-}
-
-fn first_difference<'a>(before: &'a TreeContents, now: &'a TreeContents) -> Option<&'a Vec<u8>> {
-    now.keys()
-        .chain(before.keys())
-        .find(|path| !path.is_empty() && before.get(*path) != now.get(*path))
 }

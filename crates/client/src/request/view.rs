@@ -1,0 +1,108 @@
+//! The view of a request, as it is printed with a job's definition.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use wire::view::{Copying, JobView, ViewOrigin, ViewRoot};
+use wire::{Hash, WallTime};
+
+use super::value::Text;
+
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]
+#[serde(deny_unknown_fields)]
+#[schemars(inline)]
+pub(super) struct ViewRequest {
+    /// Real path of the project
+    folder: Option<Text>,
+    /// Working directory, relative to the folder
+    subdirectory: Text,
+    home: Option<Text>,
+    /// Each path at which the view appears, with its real path
+    roots: Vec<(Text, Text)>,
+    /// Directories that are the worker's own
+    shared: Vec<Text>,
+    /// What a worker without FUSE has to do
+    copying: CopyingRequest,
+    /// Host name of the computer that answers questions
+    computer_name: String,
+    /// Identifies the process that answers there
+    #[serde(with = "hexadecimal")]
+    #[schemars(with = "String")]
+    computer: Hash,
+    /// Identifies the record on that computer of what may be sent
+    #[serde(with = "hexadecimal")]
+    #[schemars(with = "String")]
+    grants: Hash,
+    /// Microseconds since 1970
+    listed_at: u64,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq)]
+#[serde(rename_all = "snake_case")]
+#[schemars(inline)]
+enum CopyingRequest {
+    Ready,
+    AfterAsking,
+    Impossible,
+}
+
+mod hexadecimal {
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+    use wire::Hash;
+
+    pub fn serialize<S: Serializer>(hash: &Hash, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(hash)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Hash, D::Error> {
+        let bytes = wire::parse_hex(&String::deserialize(from)?);
+        let hash = bytes.and_then(|bytes| bytes.try_into().ok()).map(Hash);
+        hash.ok_or_else(|| D::Error::custom("it must be 64 hexadecimal digits"))
+    }
+}
+
+impl From<ViewRequest> for JobView {
+    fn from(request: ViewRequest) -> Self {
+        let root = |(Text(path), Text(real))| ViewRoot { path, real };
+        Self {
+            folder: request.folder.map(|path| path.0),
+            subdirectory: request.subdirectory.0,
+            home: request.home.map(|path| path.0),
+            roots: request.roots.into_iter().map(root).collect(),
+            shared: request.shared.into_iter().map(|path| path.0).collect(),
+            copying: match request.copying {
+                CopyingRequest::Ready => Copying::Ready,
+                CopyingRequest::AfterAsking => Copying::AfterAsking,
+                CopyingRequest::Impossible => Copying::Impossible,
+            },
+            origin: ViewOrigin {
+                computer: request.computer,
+                name: request.computer_name,
+                grants: request.grants,
+                listed_at: WallTime(request.listed_at),
+            },
+        }
+    }
+}
+
+impl From<JobView> for ViewRequest {
+    fn from(view: JobView) -> Self {
+        let root = |ViewRoot { path, real }| (Text(path), Text(real));
+        Self {
+            folder: view.folder.map(Text),
+            subdirectory: Text(view.subdirectory),
+            home: view.home.map(Text),
+            roots: view.roots.into_iter().map(root).collect(),
+            shared: view.shared.into_iter().map(Text).collect(),
+            copying: match view.copying {
+                Copying::Ready => CopyingRequest::Ready,
+                Copying::AfterAsking => CopyingRequest::AfterAsking,
+                Copying::Impossible => CopyingRequest::Impossible,
+            },
+            computer_name: view.origin.name,
+            computer: view.origin.computer,
+            grants: view.origin.grants,
+            listed_at: view.origin.listed_at.0,
+        }
+    }
+}

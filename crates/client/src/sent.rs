@@ -1,0 +1,308 @@
+//! The files that a job has got from its user's computer, read back from the cluster.
+
+use std::collections::BTreeMap;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use content::view::{NodeContent, View};
+use wire::job::{
+    CHUNK_FILES_PATH, ChunkInput, ChunkValues, FilePlace, JobSpec, PlaceholderValues, as_path,
+};
+use wire::query::AskView;
+use wire::record::JobRecord;
+use wire::tree::{Entry, EntryState, EntryTime, Tree};
+use wire::view::{ViewAnswer, ViewNews};
+use wire::{AnswerView, EntryKind, ErrorCode, FileAddress, FileId, FixedPart, Hash, JobId, Record};
+
+use crate::{ClientError, Connection, JobDraft, LoadedTable};
+
+/// What is compared of each entry, by its path.
+pub type FileContents = BTreeMap<Vec<u8>, EntryContent>;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct EntryContent {
+    kind: EntryKind,
+    state: EntryState,
+    mode: u32,
+    /// Zero for a directory.
+    length: u64,
+    /// Only for a file of a view.
+    modified: Option<EntryTime>,
+    hash: Hash,
+    target: Vec<u8>,
+}
+
+#[derive(Debug)]
+pub struct SentFiles {
+    pub spec: JobSpec,
+    table: LoadedTable,
+    /// Empty if the job has none. Then it may have the two trees below.
+    pub view: View,
+    folder: Option<Tree<Vec<u8>>>,
+    chunk_files: Option<Tree<Vec<u8>>>,
+}
+
+/// What a chunk has found at a path.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SeenFile {
+    Stored { length: u64, hash: Hash },
+    Listed { length: u64, modified: EntryTime },
+    Link { target: Hash },
+}
+
+impl SentFiles {
+    /// `tree_at` returns the tree or layer that is the input at a position.
+    pub fn new(
+        spec: &JobSpec,
+        table: LoadedTable,
+        mut tree_at: impl FnMut(usize) -> Result<Option<Tree<Vec<u8>>>, ClientError>,
+    ) -> Result<Self, ClientError> {
+        let mut view = View::default();
+        for (position, input) in spec.inputs.files.iter().enumerate() {
+            if input.is_layer()
+                && let Some(layer) = tree_at(position)?
+            {
+                view.push(layer);
+            }
+        }
+
+        let mut tree_named = |path| spec.input_at(path).map_or(Ok(None), &mut tree_at);
+        Ok(Self {
+            spec: spec.clone(),
+            table,
+            view,
+            folder: tree_named(b"")?,
+            chunk_files: tree_named(CHUNK_FILES_PATH)?,
+        })
+    }
+
+    fn submit_dir(&self) -> &Path {
+        as_path(self.spec.command.submit_dir.as_deref().unwrap_or(b"/"))
+    }
+
+    /// The paths of the files and directories of the chunk with this index, as they were typed.
+    /// Each comes with the input that names it.
+    fn paths_of_chunk(&self, index: u32) -> Result<Vec<(PathBuf, &ChunkInput)>, ClientError> {
+        let chunk = self.spec.array.number(index);
+        let values = ChunkValues {
+            row: &self.table.row(chunk)?,
+            replace: self.spec.command.replace.as_deref(),
+            placeholders: PlaceholderValues {
+                chunk,
+                ..PlaceholderValues::default()
+            },
+        };
+
+        let path_of = |input: &ChunkInput| as_path(&values.argument(&input.path)).to_owned();
+        let inputs = self.spec.project.chunk_inputs.iter();
+        Ok(inputs.map(|input| (path_of(input), input)).collect())
+    }
+
+    /// The files of the chunk with this index, without their times.
+    pub fn of_chunk(&self, index: u32) -> Result<FileContents, ClientError> {
+        let mut contents = FileContents::new();
+        for (path, _) in self.paths_of_chunk(index)? {
+            let shown = path.as_os_str().as_bytes();
+            if let Some(tree) = &self.chunk_files {
+                let key = self.spec.project.locate(self.submit_dir(), &path).key();
+                let at = tree.find_path(key.as_os_str().as_bytes());
+                contents.extend(
+                    at.into_iter()
+                        .flat_map(|at| contents_below(tree, at, shown)),
+                );
+                continue;
+            }
+
+            let path = self.submit_dir().join(&path);
+            let real = self.view.resolve(&path, &BTreeMap::new());
+            if let Some(first) = self.view.find(&real).node().map(|node| node.first) {
+                contents.extend(contents_below(self.view.tree(first), first.position, shown));
+            }
+        }
+
+        contents.values_mut().for_each(|it| it.modified = None);
+        Ok(contents)
+    }
+
+    /// All entries of the view. Those in the working directory have relative paths.
+    pub fn of_view(&self) -> FileContents {
+        let mut contents = FileContents::new();
+        for layer in self.view.layers() {
+            for (path, content) in contents_below(layer, 0, b"") {
+                let path = Path::new("/").join(as_path(&path));
+                let shown = path.strip_prefix(self.submit_dir()).unwrap_or(&path);
+                if content.state != EntryState::Passed {
+                    let shown = shown.as_os_str().as_bytes().to_vec();
+                    contents.entry(shown).or_insert(content);
+                }
+            }
+        }
+        contents
+    }
+
+    /// The entries of a tree, which has the path `path`.
+    pub fn of_tree(tree: &Tree<Vec<u8>>, path: &[u8]) -> FileContents {
+        contents_below(tree, 0, path)
+    }
+
+    /// What the chunk with this index has found at the path of its result `name`.
+    pub(crate) fn seen(&self, index: u32, name: &[u8]) -> Option<SeenFile> {
+        if let Some(view) = &self.spec.project.view {
+            let outside = name.strip_prefix(wire::view::OUTSIDE_RESULTS);
+            let path = view.directory()?.join(as_path(outside.unwrap_or(name)));
+            let node = self.view.find(&path).node()?;
+            let at = match self.view.content(&node) {
+                NodeContent::Known(at) => at,
+                NodeContent::Pending | NodeContent::Denied | NodeContent::Changed => node.first,
+            };
+            return seen_as(self.view.tree(at), self.view.entry(at));
+        }
+
+        let key = FilePlace::Inside(as_path(name).into()).key();
+        let is_own = self
+            .paths_of_chunk(index)
+            .ok()?
+            .iter()
+            .any(|(path, input)| {
+                let place = self.spec.project.locate(self.submit_dir(), path);
+                input.to.is_none() && key.starts_with(place.key())
+            });
+        let (tree, path) = match &self.chunk_files {
+            Some(tree) if is_own => (tree, key.as_os_str().as_bytes()),
+            Some(_) | None => (self.folder.as_ref()?, name),
+        };
+        seen_as(tree, &tree.entries()[tree.find_path(path)?])
+    }
+}
+
+fn seen_as(tree: &Tree<Vec<u8>>, entry: &Entry) -> Option<SeenFile> {
+    let length = entry.length();
+    match entry.kind() {
+        EntryKind::File if entry.state() == EntryState::Present => Some(SeenFile::Stored {
+            length,
+            hash: entry.hash(),
+        }),
+        EntryKind::File => Some(SeenFile::Listed {
+            length,
+            modified: entry.modified(),
+        }),
+        EntryKind::Symlink => Some(SeenFile::Link {
+            target: content::hash_bytes(tree.target(entry)),
+        }),
+        EntryKind::Directory => None,
+    }
+}
+
+/// The entry at a position of a tree, which has the path `path`, and all below it.
+fn contents_below(tree: &Tree<Vec<u8>>, at: usize, path: &[u8]) -> FileContents {
+    let mut contents = FileContents::new();
+    let mut open = vec![(at, path.to_vec())];
+    while let Some((at, path)) = open.pop() {
+        let entry = &tree.entries()[at];
+        let slash = if path.is_empty() { &b""[..] } else { b"/" };
+        for child in tree.children(entry) {
+            let name = tree.name(&tree.entries()[child]);
+            open.push((child, [&path, slash, name].concat()));
+        }
+
+        let is_file = entry.kind() == EntryKind::File;
+        let content = EntryContent {
+            kind: entry.kind(),
+            state: entry.state(),
+            mode: entry.mode(),
+            length: if is_file { entry.length() } else { 0 },
+            modified: (is_file && tree.is_layer()).then(|| entry.modified()),
+            hash: entry.hash(),
+            target: tree.target(entry).to_vec(),
+        };
+        contents.insert(path, content);
+    }
+    contents
+}
+
+/// The first path that has changed, with relative ones before the others.
+pub fn first_difference<'a>(before: &'a FileContents, now: &'a FileContents) -> Option<&'a [u8]> {
+    let paths = now.keys().chain(before.keys());
+    let changed = paths.filter(|path| !path.is_empty() && before.get(*path) != now.get(*path));
+    changed
+        .min_by_key(|path| path.starts_with(b"/"))
+        .map(Vec::as_slice)
+}
+
+impl Connection {
+    /// Reads what was stored with a job.
+    pub fn sent_files(&mut self, draft: &JobDraft) -> Result<SentFiles, ClientError> {
+        let table = self.load_table(draft)?;
+        SentFiles::new(&draft.spec, table, |position| {
+            let input = &draft.spec.inputs.files[position];
+            let file = draft.inputs[position];
+            if input.is_layer() {
+                self.layer(file).map(Some)
+            } else {
+                self.tree(file, input.file_length).map(Some)
+            }
+        })
+    }
+
+    /// Reads the layers that were stored with a job.
+    pub fn view_of(&mut self, draft: &JobDraft) -> Result<View, ClientError> {
+        let mut view = View::default();
+        for (file, input) in draft.inputs.iter().zip(&draft.spec.inputs.files) {
+            if input.is_layer() {
+                view.push(self.layer(*file)?);
+            }
+        }
+        Ok(view)
+    }
+
+    /// Like `sent_files`, with the answers to the job's questions. `None` if the files have been
+    /// deleted, or belong to another account.
+    pub fn answered_files(&mut self, job: &JobRecord) -> Result<Option<SentFiles>, ClientError> {
+        match self.read_answered(job) {
+            Err(ClientError::Refused {
+                code: ErrorCode::FileUnknown | ErrorCode::NotAllowed,
+                ..
+            })
+            | Err(ClientError::NotFound(_)) => Ok(None),
+            read => read.map(Some),
+        }
+    }
+
+    fn read_answered(&mut self, job: &JobRecord) -> Result<SentFiles, ClientError> {
+        let draft = self.definition(job)?;
+        let mut sent = self.sent_files(&draft)?;
+        if draft.spec.project.view.is_some() {
+            for file in self.view_news(job.job, 0)?.layers {
+                sent.view.push(self.layer(file)?);
+            }
+        }
+        Ok(sent)
+    }
+
+    /// Reads a stored layer.
+    pub fn layer(&mut self, file: FileId) -> Result<Tree<Vec<u8>>, ClientError> {
+        let bytes = self.read_bytes(FileAddress { file, piece: None })?;
+        Tree::decode_layer(bytes).map_err(|error| ClientError::Protocol(format!("{file}: {error}")))
+    }
+
+    /// The open questions of a job, and its answers after the first `known`.
+    pub fn view_news(&mut self, job: JobId, known: u32) -> Result<ViewNews, ClientError> {
+        let paths = Vec::new();
+        self.ask(&AskView { job, known, paths })
+    }
+
+    /// Adds an answer, whose layer is stored, to the view of a job.
+    pub fn answer_view(&mut self, job: JobId, answer: &ViewAnswer) -> Result<(), ClientError> {
+        let sender = self.cluster.node;
+        let body = answer.to_record();
+        self.commit(|request| {
+            let fixed = AnswerView {
+                request,
+                job_uuid: job,
+                ..AnswerView::DEFAULT
+            };
+            fixed.frame(sender, &body)
+        })?;
+        Ok(())
+    }
+}

@@ -1,0 +1,325 @@
+//! Reads the layers of a view as one directory tree (`wire::view`).
+//!
+//! Of all that layers say about a path, the first counts: the first attributes, the first content,
+//! and the names up to the first complete listing. So a further layer only settles what was pending,
+//! and processes that know different numbers of layers never see different files.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
+
+use wire::EntryKind;
+use wire::job::as_path;
+use wire::tree::{Entry, EntryState, Tree, TreeFile, TreeWriter};
+
+/// Maximum number of links that are followed in one path, as in Linux.
+const LINKS_MAX: usize = 40;
+
+/// The layers of a view that are known so far.
+#[derive(Debug)]
+pub struct View<B = Vec<u8>> {
+    layers: Vec<Layer<B>>,
+}
+
+#[derive(Debug)]
+struct Layer<B> {
+    tree: Tree<B>,
+    /// The position of each entry's directory.
+    parents: Vec<u32>,
+}
+
+/// An entry of one layer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LayerEntry {
+    pub layer: usize,
+    pub position: usize,
+}
+
+/// A file, directory or link of a view.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ViewNode {
+    /// The entry with its attributes.
+    pub first: LayerEntry,
+    /// Its entries in all layers, in order.
+    all: Vec<LayerEntry>,
+}
+
+/// What a view has at a path.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Found {
+    Node(ViewNode),
+    Absent,
+    Hidden,
+    /// A directory on the way is not listed, or cannot be.
+    Unlisted,
+}
+
+impl Found {
+    pub fn node(self) -> Option<ViewNode> {
+        match self {
+            Self::Node(node) => Some(node),
+            Self::Absent | Self::Hidden | Self::Unlisted => None,
+        }
+    }
+}
+
+/// Whether the bytes of a file, or the names in a directory, are known.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NodeContent {
+    /// This entry has the bytes, or completes the listing.
+    Known(LayerEntry),
+    Pending,
+    Denied,
+    Changed,
+}
+
+/// What `View::to_tree` does with an entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CopyChoice {
+    Copy,
+    /// It gets a placeholder, as if it were not stored.
+    Withhold,
+    /// It is left out, because something else takes its place.
+    Skip,
+}
+
+impl<B> Default for View<B> {
+    fn default() -> Self {
+        Self { layers: Vec::new() }
+    }
+}
+
+impl<B: AsRef<[u8]>> View<B> {
+    /// Appends a layer.
+    pub fn push(&mut self, tree: Tree<B>) {
+        let mut parents = vec![0; tree.entries().len()];
+        for (position, entry) in tree.entries().iter().enumerate() {
+            parents[tree.children(entry)].fill(position as u32);
+        }
+        self.layers.push(Layer { tree, parents });
+    }
+
+    pub fn layers(&self) -> impl ExactSizeIterator<Item = &Tree<B>> {
+        self.layers.iter().map(|layer| &layer.tree)
+    }
+
+    pub fn tree(&self, at: LayerEntry) -> &Tree<B> {
+        &self.layers[at.layer].tree
+    }
+
+    pub fn entry(&self, at: LayerEntry) -> &Entry {
+        &self.tree(at).entries()[at.position]
+    }
+
+    /// The absolute path of an entry.
+    pub fn path(&self, at: LayerEntry) -> PathBuf {
+        let Layer { tree, parents } = &self.layers[at.layer];
+
+        let mut names = Vec::new();
+        let mut position = at.position;
+        while position != 0 {
+            names.push(as_path(tree.name(&tree.entries()[position])));
+            position = parents[position] as usize;
+        }
+
+        names.push(Path::new("/"));
+        names.into_iter().rev().collect()
+    }
+
+    /// Finds a real path. No link is followed.
+    pub fn find(&self, path: &Path) -> Found {
+        let roots = (0..self.layers.len()).map(|layer| LayerEntry { layer, position: 0 });
+        let mut found = self.node_of(roots.collect());
+
+        for name in path.iter().skip(1) {
+            let Found::Node(directory) = found else { break };
+            found = self.child(&directory, name.as_bytes());
+        }
+        found
+    }
+
+    pub fn child(&self, directory: &ViewNode, name: &[u8]) -> Found {
+        if self.entry(directory.first).kind() != EntryKind::Directory {
+            return Found::Absent;
+        }
+
+        let mut all = Vec::new();
+        for &at in &directory.all {
+            let entry = self.entry(at);
+            let position = self.tree(at).find(entry, name);
+            all.extend(position.map(|position| LayerEntry { position, ..at }));
+
+            match entry.state() {
+                EntryState::Pending | EntryState::Passed => {}
+                _ if !all.is_empty() => {}
+                EntryState::Present => return Found::Absent,
+                EntryState::Hidden | EntryState::Denied | EntryState::Changed => {
+                    return Found::Unlisted;
+                }
+            }
+        }
+        self.node_of(all)
+    }
+
+    fn node_of(&self, mut all: Vec<LayerEntry>) -> Found {
+        let describes = |at: &&LayerEntry| self.entry(**at).state() != EntryState::Passed;
+        let Some(&first) = all.iter().find(describes).or(all.first()) else {
+            return Found::Unlisted;
+        };
+        if self.entry(first).state() == EntryState::Hidden {
+            return Found::Hidden;
+        }
+
+        let kind = self.entry(first).kind();
+        all.retain(|at| self.entry(*at).kind() == kind);
+        Found::Node(ViewNode { first, all })
+    }
+
+    pub fn content(&self, node: &ViewNode) -> NodeContent {
+        let listed = self.entry(node.first);
+        for &at in &node.all {
+            let entry = self.entry(at);
+            let is_as_listed = listed.kind() != EntryKind::File
+                || (entry.length(), entry.modified()) == (listed.length(), listed.modified());
+
+            match entry.state() {
+                EntryState::Pending | EntryState::Passed => {}
+                EntryState::Present if is_as_listed => return NodeContent::Known(at),
+                EntryState::Present | EntryState::Changed => return NodeContent::Changed,
+                EntryState::Hidden | EntryState::Denied => return NodeContent::Denied,
+            }
+        }
+        NodeContent::Pending
+    }
+
+    /// The visible entries of a directory that are known so far, from position `from` on, with
+    /// their positions. Those stay the same once the directory is listed.
+    pub fn children<'a>(
+        &'a self,
+        directory: &'a ViewNode,
+        from: usize,
+    ) -> impl Iterator<Item = (usize, &'a [u8], ViewNode)> {
+        let is_open = |at: &&LayerEntry| {
+            let state = self.entry(**at).state();
+            matches!(state, EntryState::Pending | EntryState::Passed)
+        };
+        let count = directory.all.iter().take_while(is_open).count() + 1;
+
+        let of_layers = directory.all.iter().take(count).flat_map(|&at| {
+            let positions = self.tree(at).children(self.entry(at));
+            positions.map(move |position| LayerEntry { position, ..at })
+        });
+        of_layers.enumerate().skip(from).filter_map(|(number, at)| {
+            let name = self.tree(at).name(self.entry(at));
+            let node = self.child(directory, name).node()?;
+            (node.first == at).then_some((number, name, node))
+        })
+    }
+
+    /// Follows the links in an absolute path as far as the view knows them, and removes `.` and
+    /// `..`. `aliases` has the real paths of directories that are reached through other links.
+    pub fn resolve(&self, path: &Path, aliases: &BTreeMap<&Path, &Path>) -> PathBuf {
+        let mut real = PathBuf::from("/");
+        let mut rest: Vec<OsString> = path.iter().rev().map(Into::into).collect();
+        let mut links = 0;
+
+        while let Some(name) = rest.pop() {
+            match Path::new(&name).components().next() {
+                Some(Component::ParentDir) => drop(real.pop()),
+                Some(Component::RootDir | Component::Normal(_)) => real.push(name),
+                Some(Component::CurDir | Component::Prefix(_)) | None => {}
+            }
+
+            if let Some(target) = aliases.get(real.as_path()) {
+                real = target.into();
+            } else if let Some(target) = self.link_target(&real).filter(|_| links < LINKS_MAX) {
+                links += 1;
+                real.pop();
+                rest.extend(target.iter().rev().map(Into::into));
+            }
+        }
+        real
+    }
+
+    fn link_target(&self, path: &Path) -> Option<&Path> {
+        let at = self.find(path).node()?.first;
+        let target = self.tree(at).target(self.entry(at));
+        (!target.is_empty()).then(|| as_path(target))
+    }
+
+    /// Builds a plain tree of a directory, for a worker that cannot ask while a program runs.
+    ///
+    /// An entry whose content is unknown becomes a link to itself. So it is listed, and any use of it
+    /// fails with an error other than "no such file". `choose` gets the path of each other entry, and
+    /// the layer that has its content.
+    pub fn to_tree(&self, top: &ViewNode, choose: &dyn Fn(&Path, usize) -> CopyChoice) -> Vec<u8> {
+        let mut to = TreeWriter::new(self.entry(top.first).modified());
+        let mut stored = BTreeMap::new();
+
+        let mut open = VecDeque::from([(top.clone(), self.path(top.first), 0)]);
+        while let Some((directory, above, copy)) = open.pop_front() {
+            let mut children: Vec<_> = self.children(&directory, 0).collect();
+            children.sort_by_key(|(_, name, _)| *name);
+
+            to.open_directory(copy);
+            for (_, name, node) in children {
+                let path = above.join(as_path(name));
+                let entry = self.entry(node.first);
+                let modified = entry.modified();
+                let NodeContent::Known(at) = self.content(&node) else {
+                    to.add_symlink(name, modified, name);
+                    continue;
+                };
+
+                match choose(&path, at.layer) {
+                    CopyChoice::Copy => {}
+                    CopyChoice::Withhold => {
+                        to.add_symlink(name, modified, name);
+                        continue;
+                    }
+                    CopyChoice::Skip => continue,
+                }
+
+                match entry.kind() {
+                    EntryKind::Directory => {
+                        let copy = to.add_directory(name, modified, entry.mode());
+                        open.push_back((node, path, copy));
+                    }
+                    EntryKind::Symlink => {
+                        to.add_symlink(name, modified, self.tree(at).target(self.entry(at)));
+                    }
+                    EntryKind::File => {
+                        let file = to.add_file(name, modified, entry.mode(), entry.length());
+                        let place = self.place(at).map(|(file, offset)| {
+                            let position = stored
+                                .entry(file.hash)
+                                .or_insert_with(|| to.add_stored(file.hash, file.length.get()));
+                            (*position, offset)
+                        });
+                        to.set_content(file, self.entry(at).hash(), place);
+                    }
+                }
+            }
+            to.close_directory(copy);
+        }
+        to.finish()
+    }
+
+    /// The stored file that has the bytes of an entry, and their offset in it.
+    fn place(&self, at: LayerEntry) -> Option<(TreeFile, u64)> {
+        let (position, offset) = self.entry(at).place()?;
+        Some((*self.tree(at).files().get(position as usize)?, offset))
+    }
+}
+
+/// True for the name of an entry that belongs to a venv. `python -m venv DIR` may put one into a
+/// directory that has other files.
+pub fn is_part_of_venv(name: &OsStr) -> bool {
+    #[rustfmt::skip]
+    const NAMES: [&str; 11] = [
+        "bin", "etc", "include", "lib", "lib64", "man", "share", "pyvenv.cfg", ".gitignore", ".lock",
+        "CACHEDIR.TAG",
+    ];
+    NAMES.iter().any(|known| name == *known)
+}

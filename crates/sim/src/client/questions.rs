@@ -1,0 +1,130 @@
+//! The client's part in questions about views. It answers late, twice, or not at all.
+
+use std::collections::BTreeMap;
+
+use wire::query::{AskView, ListAsking, Question};
+use wire::view::{JobView, ViewAnswer, ViewOrigin};
+use wire::{AnswerView, Duration, FixedPart, Hash, Instant, JobId, PeerId, Record};
+
+use super::{Client, JobPlan};
+use crate::context::TurnContext;
+
+/// The pauses between two looks at the questions. The longest outlasts the patience of workers.
+const PAUSES_MS: [u64; 4] = [20, 50, 100, 700];
+
+#[derive(Debug, Default)]
+pub(super) struct Answering {
+    /// `None` while no job with a view is unfinished.
+    pub next_at: Option<Instant>,
+    /// The open queries: the job of an `AskView`, or `None` for a `ListAsking`.
+    queries: BTreeMap<u64, Option<JobId>>,
+    /// The log index of the last submission that was acknowledged.
+    index: u64,
+}
+
+impl Client {
+    fn computer(&self) -> Hash {
+        content::hash_bytes(&self.node.0)
+    }
+
+    /// Gives a job a view from this client, if its programs ask.
+    pub(super) fn add_view(&self, plan: &mut JobPlan) {
+        let origin = ViewOrigin {
+            computer: self.computer(),
+            ..ViewOrigin::default()
+        };
+        let view = JobView {
+            origin,
+            ..JobView::default()
+        };
+        plan.spec.project.view = (plan.behaviour.answers_max > 0).then_some(view);
+    }
+
+    pub(super) fn start_answering(&mut self, index: u64, now: Instant) {
+        self.answering.next_at.get_or_insert(now);
+        self.answering.index = self.answering.index.max(index);
+        self.answering.queries.clear();
+    }
+
+    pub(super) fn look_for_questions(&mut self, context: &mut TurnContext<'_>) {
+        if self.answering.next_at.is_none_or(|at| context.now < at) {
+            return;
+        }
+        let pause = Duration::from_millis(*context.random.pick(&PAUSES_MS));
+        self.answering.next_at = Some(context.now + pause);
+
+        let question = ListAsking {
+            computer: self.computer(),
+            is_uploading: false,
+        };
+        let request = self.next_request();
+        self.answering.queries.insert(request, None);
+
+        let frame = question.frame(self.node, request, self.answering.index);
+        for master in &self.masters {
+            context.send(*master, frame.clone());
+        }
+    }
+
+    /// Handles the reply of master `from` to a query of this file. Other replies are ignored.
+    pub(super) fn on_questions(
+        &mut self,
+        from: PeerId,
+        request: u64,
+        body: &[u8],
+        context: &mut TurnContext<'_>,
+    ) {
+        match self.answering.queries.remove(&request) {
+            None => {}
+            Some(Some(job)) => self.answer_questions(from, job, body, context),
+            Some(None) => {
+                let jobs = ListAsking::read_answer(body).expect("masters send valid records");
+                if jobs.count == 0 {
+                    self.answering.next_at = None;
+                }
+
+                for job in jobs.asking {
+                    let request = self.next_request();
+                    self.answering.queries.insert(request, Some(job));
+                    let question = AskView {
+                        job,
+                        known: 0,
+                        paths: Vec::new(),
+                    };
+                    context.send(from, question.frame(self.node, request, 0));
+                }
+            }
+        }
+    }
+
+    /// Any stored file stands for a layer. A message that is lost is made up for by the next look.
+    fn answer_questions(
+        &mut self,
+        master: PeerId,
+        job: JobId,
+        body: &[u8],
+        context: &mut TurnContext<'_>,
+    ) {
+        let news = AskView::read_answer(body).expect("masters send valid records");
+        let mut files = self.files.iter().rev().map(|stored| stored.file);
+        let layer = files.find(|file| !news.layers.contains(file));
+
+        // The masters may have deleted that file as unused.
+        if self.uploads.is_empty() {
+            self.upload(context.random.draw().to_le_bytes().to_vec(), context.now);
+            self.continue_transfers(context);
+        }
+        if layer.is_none() || news.open.is_empty() {
+            return;
+        }
+
+        let paths = news.open.into_iter().map(|open| open.path).collect();
+        let fixed = AnswerView {
+            request: self.next_request(),
+            job_uuid: job,
+            ..AnswerView::DEFAULT
+        };
+        let body = ViewAnswer { layer, paths }.to_record();
+        context.send(master, fixed.frame(self.node, &body));
+    }
+}

@@ -1,0 +1,68 @@
+//! The programs that wait for answers about the view of their job.
+
+use wire::query::{AskView, Question};
+use wire::{Duration, ToClient};
+use worker::core::{Disturbance, Event};
+
+use super::{Delayed, WorkerShell};
+use crate::context::TurnContext;
+use crate::network;
+
+const ASK_INTERVAL: Duration = Duration::from_millis(30);
+/// Much shorter than that of a real worker, so that chunks are often held.
+const PATIENCE: Duration = Duration::from_millis(400);
+
+impl WorkerShell {
+    /// Lets a program go on if it has its answers. Otherwise it asks any master, or gives up.
+    pub(super) fn ask(&mut self, run: u64, context: &mut TurnContext<'_>) {
+        let Some(program) = self.programs.get_mut(&run) else {
+            return;
+        };
+        let job = program.job;
+        let known = self.answers.get(&job).map_or(0, Vec::len);
+
+        if known >= program.behaviour.answers_of(program.chunk) {
+            if let Some((end, duration)) = program.blocked.take() {
+                self.delay_by(duration, Delayed::Exited { run, end }, context);
+            }
+            return;
+        }
+        if context.now.since(program.started_at) > PATIENCE {
+            let by = Disturbance::Unanswered;
+            self.step(Event::Disturbed { run, by }, context);
+            return self.step(Event::Abandoned { run }, context);
+        }
+
+        let question = AskView {
+            job,
+            known: known as u32,
+            paths: vec![format!("/file{known}").into_bytes()],
+        };
+        let request = self.next_transfer();
+        self.queries.insert(request, (job, known));
+
+        let master = network::server(*context.random.pick(&self.identity.masters));
+        context.send(master, question.frame(self.identity.node, request, 0));
+        self.delay_by(ASK_INTERVAL, Delayed::Ask { run }, context);
+    }
+
+    /// Returns false unless the frame is the reply to `ask`.
+    pub(super) fn receive_news(&mut self, frame: &[u8], context: &mut TurnContext<'_>) -> bool {
+        let (request, body) = match ToClient::decode(frame) {
+            Ok(ToClient::Answer(answer, body)) => (answer.request, Some(body)),
+            Ok(ToClient::Error(error, _)) => (error.request, None),
+            _ => return false,
+        };
+        let Some(&(job, known)) = self.queries.get(&request) else {
+            return false;
+        };
+
+        let answers = self.answers.entry(job).or_default();
+        if let Some(body) = body.filter(|_| answers.len() == known) {
+            let news = AskView::read_answer(body).expect("masters send valid records");
+            answers.extend(news.layers);
+            context.journal.see_answers(job, answers);
+        }
+        true
+    }
+}

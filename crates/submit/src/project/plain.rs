@@ -1,0 +1,246 @@
+//! The local inputs of a job that do not keep their paths: all those of a job without a view, and
+//! those that name another path.
+//!
+//! They are copies, in which links that lead elsewhere are followed, and nobody can be asked later.
+//! So what is hidden is left out, and what needs consent refuses the job.
+
+use std::cell::RefCell;
+use std::path::{Path, PathBuf};
+
+use client::escape::quoted;
+use client::report::Failure;
+use client::request::Text;
+use client::{FileSet, JobRequest, LinkRule, WalkRules};
+use wire::job::{CHUNK_FILES_PATH, FilePlace, MountKind, SpecError, can_be_covered, check_path};
+
+use super::chunk_files::{chunk_directories, unreachable_files};
+use super::{JobFiles, PlannedTree, ProjectPlan, mount};
+use crate::local::LocalInput;
+use crate::view::judge::{Grants, Judge};
+use crate::view::scan::{LocalEntry, Scan};
+use crate::view::{Rule, places};
+
+/// Plans a job without a view.
+pub(super) fn plan(request: &JobRequest, files: &JobFiles<'_>) -> Result<ProjectPlan, Failure> {
+    let here = files.here;
+    let mut inputs = files.options.inputs.clone();
+    let mut has_folder = false;
+    for input in inputs.iter_mut().filter(|input| input.is_unplaced) {
+        if input.path.canonicalize().is_ok_and(|it| it == here.path) {
+            input.to = PathBuf::new();
+            has_folder = true;
+        }
+    }
+    let program = program_input(files, &inputs)?;
+    let executable = program.as_ref().map(|program| program.to.clone());
+    inputs.extend(program);
+
+    let (spelled, mut named) = files.spelled_and_matched();
+    named.extend(files.command.local_program.clone());
+    let grants = Grants {
+        home: places::home().map(Text::from),
+        inputs: spelled,
+        named: named.iter().flat_map(|it| it.canonicalize()).collect(),
+        ..Grants::default()
+    };
+    let judge = Judge::new(&files.options.rules, &grants);
+    let scan = &mut Scan::new(&judge)?;
+
+    let mut set = placed_inputs(scan, &inputs.iter().collect::<Vec<_>>(), files, None)?;
+    executable.iter().for_each(|path| set.make_executable(path));
+    let mut plan = ProjectPlan::default();
+    for (path, set) in [(&b""[..], set), (CHUNK_FILES_PATH, chunk_set(scan, files)?)] {
+        plan.trees.push(PlannedTree {
+            path: path.to_vec(),
+            root: here.path.clone(),
+            set,
+            title: None,
+        });
+    }
+
+    let can_mount = request.image.is_none() && request.cwd.is_none();
+    let can_place = request.cwd.is_none() && can_be_covered(&here.path);
+    if files.chunks.needs_own_path && !(can_mount && can_place) {
+        return Err(unreachable_files());
+    }
+    if can_place && (has_folder || files.chunks.needs_own_path) {
+        plan.project.folder = Some(Text::from(&here.path).0);
+        let alias = here.typed.iter().filter(|_| can_mount);
+        let mounts = alias.map(|alias| mount(alias, MountKind::Folder));
+        plan.project.mounts.extend(mounts);
+    }
+
+    let own = files.chunks.at_own_paths.iter();
+    let outside = own.filter(|path| here.in_folder(path, &here.path).is_none());
+    let directories = chunk_directories(&outside.cloned().collect::<Vec<_>>(), can_mount)?;
+    let mounts = directories
+        .iter()
+        .map(|it| mount(it, MountKind::ChunkFiles));
+    plan.project.mounts.extend(mounts);
+    Ok(plan)
+}
+
+/// The input for a program with a relative path, unless another input provides it.
+fn program_input(
+    files: &JobFiles<'_>,
+    inputs: &[LocalInput],
+) -> Result<Option<LocalInput>, Failure> {
+    let Some(path) = &files.command.local_program else {
+        return Ok(None);
+    };
+    let Some(inner) = files.here.in_folder(path, &files.here.path) else {
+        let message = format!(
+            "the program {} is outside this folder, and the job has no view",
+            path.display()
+        );
+        return Err(
+            Failure::usage(message).hint("Copy it into this folder, or run zg in its directory")
+        );
+    };
+
+    let is_provided = inputs
+        .iter()
+        .any(|input| inner.starts_with(&input.to) && input.to != Path::new(""));
+    Ok((!is_provided).then(|| LocalInput {
+        path: path.clone(),
+        to: inner.to_owned(),
+        is_unplaced: false,
+        is_matched: false,
+    }))
+}
+
+/// The files of all chunks, each at its `FilePlace::key`.
+fn chunk_set(scan: &mut Scan<'_>, files: &JobFiles<'_>) -> Result<FileSet, Failure> {
+    let mut set = FileSet::default();
+    for path in &files.chunks.sources {
+        let place = match files.here.in_folder(path, &files.here.path) {
+            Some(inner) => FilePlace::Inside(inner.to_owned()),
+            None => FilePlace::Outside(path.clone()),
+        };
+        add(&mut set, scan, &place.key(), path)?;
+    }
+    Ok(set)
+}
+
+/// Puts inputs at their paths in the working directory. If that is the `directory` of a view, the
+/// result is a layer.
+pub(crate) fn placed_inputs(
+    scan: &mut Scan<'_>,
+    inputs: &[&LocalInput],
+    files: &JobFiles<'_>,
+    directory: Option<&Path>,
+) -> Result<FileSet, Failure> {
+    check_places(inputs, files)?;
+    let mut inputs = inputs.to_vec();
+    inputs.sort_by_key(|input| &input.to);
+
+    let Some(directory) = directory else {
+        let mut set = FileSet::default();
+        for input in inputs {
+            add(&mut set, scan, &input.to, &input.path)?;
+        }
+        return Ok(set);
+    };
+
+    let mut set = FileSet::layer();
+    for input in inputs {
+        let path = directory.join(&input.to);
+        let above = path.ancestors().skip(1).find(|above| above.is_dir());
+        let above = above.unwrap_or(directory);
+        let real = above
+            .canonicalize()
+            .map_err(|error| Failure::io(above, &error))?;
+        set.add_passed(&real);
+
+        let to = real.join(path.strip_prefix(above).unwrap_or(&input.to));
+        add(
+            &mut set,
+            scan,
+            to.strip_prefix("/").unwrap_or(&to),
+            &input.path,
+        )?;
+    }
+    Ok(set)
+}
+
+/// Fails if two inputs take the same path, unless one is a part of the other anyway.
+fn check_places(inputs: &[&LocalInput], files: &JobFiles<'_>) -> Result<(), Failure> {
+    let stored = files.options.stored.iter();
+    let mut taken: Vec<(&Path, Option<PathBuf>)> = stored.map(|to| (to.as_path(), None)).collect();
+    for input in inputs
+        .iter()
+        .filter(|it| !it.is_unplaced || it.to != Path::new(""))
+    {
+        check_path(input.to.as_os_str().as_encoded_bytes()).map_err(client::ClientError::from)?;
+        taken.push((&input.to, Some(files.here.absolute(&input.path))));
+    }
+    taken.sort();
+
+    for pair in taken.windows(2).filter(|pair| pair[0].0 != Path::new("")) {
+        let [(above, source), (to, own)] = pair else {
+            unreachable!("a window has two")
+        };
+        let is_part =
+            |rest: &Path| own.is_some() && source.as_ref().map(|source| source.join(rest)) == *own;
+        if to.strip_prefix(above).is_ok_and(|rest| !is_part(rest)) {
+            let path = to.display().to_string();
+            return Err(Failure::usage(SpecError::InputTwice { path }.to_string()).hint(
+                "Give one of them another path with --input SRC:DST, or pass the directory that contains them",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Adds what the rules allow of a file or directory.
+fn add(set: &mut FileSet, scan: &mut Scan<'_>, to: &Path, source: &Path) -> Result<(), Failure> {
+    let real = source
+        .canonicalize()
+        .map_err(|error| Failure::unreadable(source, &error))?;
+    let scan = RefCell::new(scan);
+    let refused = RefCell::new(None);
+
+    let skips = |path: &Path| {
+        let mut scan = scan.borrow_mut();
+        let id = scan.nearest(path);
+        let entry = &scan[id];
+        let is_hidden =
+            entry.verdict.rule == Rule::Hide && entry.is_hidden || entry.is_own_secret();
+        if is_hidden && path == real || !is_hidden && entry.needs_consent() {
+            let shown = source.display().to_string();
+            refused.borrow_mut().get_or_insert(refusal(&shown, entry));
+        }
+        is_hidden
+    };
+    let rules = WalkRules {
+        links: LinkRule::FollowLeaving,
+        skips: Some(&skips),
+        ..WalkRules::default()
+    };
+
+    if !skips(&real) {
+        set.add(to, source, &rules)?;
+    }
+    refused.into_inner().map_or(Ok(()), Err)
+}
+
+/// Says why the input `name` cannot be sent. It is, contains or lies in `entry`.
+pub(crate) fn refusal(name: &str, entry: &LocalEntry) -> Failure {
+    let path = entry.path.display();
+    if entry.verdict.is_ours || entry.is_own_secret() {
+        return Failure::usage(format!(
+            "{name} is never sent: {path} has secret keys of a cluster"
+        ))
+        .hint("To send a file that lies beside them, copy it to another directory");
+    }
+
+    let why = match entry.verdict.rule {
+        Rule::Hide => "is hidden",
+        Rule::Send | Rule::Shared => "is not a regular file",
+        Rule::Ask => "needs your consent",
+    };
+    Failure::usage(format!("{name} cannot be sent: {path} {why}")).hint(format!(
+        "To allow it: zg allow {}. To leave it out, list it in .zgignore",
+        quoted(&entry.path)
+    ))
+}

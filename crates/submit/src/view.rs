@@ -1,0 +1,21 @@
+//! The view of a job, on its user's computer: what is stored with the job (`plan.rs`), what may leave
+//! the computer (`judge.rs`), and the answers to what workers ask for (`agent.rs`).
+//!
+//! See `doc/decisions/0032-views.md`.
+
+pub mod agent;
+mod answer;
+pub(crate) mod git;
+pub(crate) mod judge;
+mod parts;
+pub(crate) mod places;
+pub(crate) mod plan;
+mod records;
+mod rules;
+pub(crate) mod scan;
+mod software;
+mod wanted;
+
+pub use answer::ANSWERED_SIZE_MAX;
+pub use records::{Decisions, Wait, WaitCause, computer_id};
+pub use rules::{Rule, UserRules, shipped_rules};

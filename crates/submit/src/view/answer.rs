@@ -1,0 +1,445 @@
+//! Answers the questions of one job.
+//!
+//! A worker may be dishonest, and so may the cluster. So a question only selects: what is listed or
+//! sent follows from the user's rules and this computer's record of the job.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use client::report::Failure;
+use client::{Connection, FileSet, HashIndex, LocalTree, Trust};
+use content::view::{NodeContent, View};
+use wire::job::as_path;
+use wire::tree::EntryState;
+use wire::view::{ALL_FILES, JobView, ViewAnswer};
+use wire::{EntryKind, JobId};
+
+use super::git;
+use super::judge::Judge;
+use super::parts::size_of_file;
+use super::records::{Decisions, Hints, ViewRecord, Wait, WaitCause};
+use super::rules::{Rule, UserRules};
+use super::scan::{EntryId, Scan};
+use super::software::is_apart_from_environment;
+
+/// Beyond so many bytes of answers, a job needs consent for what is otherwise sent by default.
+pub const ANSWERED_SIZE_MAX: u64 = 5 << 30;
+/// The surroundings of the first answer. They double with each further one.
+const ROOM_MIN: Room = Room {
+    bytes: 1 << 20,
+    entries: 1_000,
+};
+const DOUBLINGS_MAX: u32 = 6;
+
+/// What an answer may still bring.
+#[derive(Clone, Copy)]
+struct Room {
+    bytes: u64,
+    entries: usize,
+}
+
+pub(super) struct AnsweredJob {
+    job: JobId,
+    number: u64,
+    spec: JobView,
+    /// `None` if it is lost.
+    record: Option<ViewRecord>,
+    view: View,
+    /// Number of the answers in `view`, and their bytes.
+    answers: u32,
+    answered_bytes: u64,
+    /// The environments that the job uses, and whose rest has not been sent.
+    environments: BTreeSet<PathBuf>,
+}
+
+/// One answer that is being put together.
+struct Answer<'a> {
+    job: &'a AnsweredJob,
+    record: &'a ViewRecord,
+    decisions: &'a Decisions,
+    scan: Scan<'a>,
+    room: Room,
+    bytes: u64,
+    settled: Vec<Vec<u8>>,
+    /// The entries that the job cannot have, each with true for a directory.
+    refused: Vec<(PathBuf, bool, EntryState)>,
+    waits: Vec<Wait>,
+    hints: Hints,
+}
+
+impl AnsweredJob {
+    /// `None` if the job has no view.
+    pub(super) fn load(connection: &mut Connection, job: JobId) -> Result<Option<Self>, Failure> {
+        let found = connection.job_by_id(job)?;
+        let draft = connection.definition(&found)?;
+        let Some(spec) = draft.spec.project.view.clone() else {
+            return Ok(None);
+        };
+
+        Ok(Some(Self {
+            job,
+            number: found.number,
+            record: ViewRecord::load(spec.origin.grants),
+            spec,
+            view: connection.view_of(&draft)?,
+            answers: 0,
+            answered_bytes: 0,
+            environments: BTreeSet::new(),
+        }))
+    }
+
+    pub(super) fn has_more_to_send(&self) -> bool {
+        !self.environments.is_empty()
+    }
+
+    /// Answers the open questions, or else sends more of an environment. Returns the questions that
+    /// wait for the user.
+    pub(super) fn answer(&mut self, connection: &mut Connection) -> Result<Vec<Wait>, Failure> {
+        let news = connection.view_news(self.job, self.answers)?;
+        for file in news.layers {
+            let layer = connection.layer(file)?;
+            self.answered_bytes += layer.parts_length();
+            self.answers += 1;
+            self.view.push(layer);
+        }
+
+        let decisions = Decisions::load(self.job);
+        let mut rules = UserRules::of_cluster(&connection.cluster().dir)?;
+        for path in &decisions.sent {
+            rules.paths.insert(path.as_path().to_owned(), Rule::Send);
+        }
+        let record = self.record.clone().unwrap_or_default();
+        let judge = Judge::new(&rules, &record.grants);
+
+        let mut answer = Answer::new(self, &record, &decisions, Scan::new(&judge)?);
+        for question in &news.open {
+            answer.add_question(&question.path);
+        }
+        let continued = self
+            .environments
+            .first()
+            .filter(|_| answer.settled.is_empty());
+        let completed = continued.filter(|it| !answer.add_rest_of(it)).cloned();
+
+        let (set, has_news) = answer.to_layer()?;
+        let Answer {
+            settled,
+            waits,
+            hints,
+            ..
+        } = answer;
+        self.environments
+            .retain(|it| Some(it) != completed.as_ref());
+        let used = hints.environments.iter().map(|it| it.as_path().to_owned());
+        self.environments.extend(used);
+
+        if has_news || !settled.is_empty() {
+            // The job may end, and the next one begin, as soon as the answer is there.
+            hints.add_to(&record.hints);
+            let layer = has_news.then(|| self.store(connection, set)).transpose()?;
+            let paths = settled;
+            connection.answer_view(self.job, &ViewAnswer { layer, paths })?;
+        }
+        Ok(waits)
+    }
+
+    fn store(&self, connection: &mut Connection, set: FileSet) -> Result<wire::FileId, Failure> {
+        let folder = self.spec.folder().unwrap_or(Path::new("/"));
+        let mut tree = LocalTree::read(folder, set, &mut HashIndex::of_sent(folder))?;
+        connection.put_tree(&mut tree, Trust::Known)?;
+        Ok(tree.staged().file)
+    }
+}
+
+impl<'a> Answer<'a> {
+    fn new(
+        job: &'a AnsweredJob,
+        record: &'a ViewRecord,
+        decisions: &'a Decisions,
+        scan: Scan<'a>,
+    ) -> Self {
+        let doublings = job.answers.min(DOUBLINGS_MAX);
+        Self {
+            job,
+            record,
+            decisions,
+            scan,
+            room: Room {
+                bytes: ROOM_MIN.bytes << doublings,
+                entries: ROOM_MIN.entries << doublings,
+            },
+            bytes: 0,
+            settled: Vec::new(),
+            refused: Vec::new(),
+            waits: Vec::new(),
+            hints: Hints::default(),
+        }
+    }
+
+    fn is_in_view(&self, path: &Path) -> bool {
+        let mut roots = self.record.roots.iter();
+        roots.any(|root| path.starts_with(root.as_path()))
+    }
+
+    fn add_question(&mut self, question: &[u8]) {
+        let view = &self.job.view;
+        let path = as_path(question);
+        let node = view.find(path).node().filter(|_| question != ALL_FILES);
+
+        if question == ALL_FILES {
+            self.add_all_files();
+        } else if let Some(node) = node.filter(|it| view.content(it) == NodeContent::Pending) {
+            let is_directory = view.entry(node.first).kind() == EntryKind::Directory;
+            match self.add_entry(path, is_directory) {
+                EntryState::Present => {}
+                EntryState::Pending => return,
+                state => self.refused.push((path.to_owned(), is_directory, state)),
+            }
+        }
+        self.settled.push(question.to_vec());
+    }
+
+    /// Returns the state that the entry has now.
+    fn add_entry(&mut self, path: &Path, is_directory: bool) -> EntryState {
+        let found = self.is_in_view(path).then(|| self.scan.find(path));
+        let Some(id) = found.flatten() else {
+            return EntryState::Changed;
+        };
+
+        let entry = &self.scan[id];
+        if entry.is_hidden || entry.verdict.rule == Rule::Shared {
+            return EntryState::Denied;
+        }
+        if entry.metadata.is_dir() != is_directory || self.has_changed(id) {
+            return EntryState::Changed;
+        }
+
+        if is_directory {
+            if self.list(id).is_none() {
+                return EntryState::Changed;
+            }
+            self.add_surroundings(id, false);
+            return EntryState::Present;
+        }
+
+        if self.store(id) {
+            self.add_surroundings(id, true);
+            return EntryState::Present;
+        }
+        if self.scan[id].is_hidden || self.decisions.denies(path) {
+            return EntryState::Denied;
+        }
+
+        let cause = WaitCause::Consent {
+            file: path.into(),
+            subject: self.subject_of(id).into(),
+            is_over_limit: self.scan[id].can_be_sent(),
+        };
+        self.waits.push(Wait {
+            job: self.job.job.to_string(),
+            number: self.job.number,
+            cause,
+        });
+        EntryState::Pending
+    }
+
+    /// The path that the user would have to allow for this file.
+    fn subject_of(&self, file: EntryId) -> &Path {
+        let is_asked = |id: &EntryId| {
+            let verdict = self.scan[*id].verdict;
+            verdict.is_chosen && verdict.rule == Rule::Ask
+        };
+        let ancestors = std::iter::successors(Some(file), |id| {
+            Some(self.scan[*id].parent).filter(|parent| parent != id)
+        });
+
+        match ancestors.take_while(is_asked).last() {
+            Some(with_rule) => &self.scan[with_rule].path,
+            None => self.job.spec.path_to_allow(&self.scan[file].path),
+        }
+    }
+
+    /// True if an entry is not what the job was to see: a file differs from its listing, or a part of
+    /// the project that had none has changed since the submit.
+    fn has_changed(&self, id: EntryId) -> bool {
+        let entry = &self.scan[id];
+        let local = &entry.metadata;
+        let view = &self.job.view;
+        if let Some(node) = view.find(&entry.path).node().filter(|_| !local.is_dir()) {
+            let listed = view.entry(node.first);
+            let time = listed.modified();
+            let listed = (listed.length(), time.s, i64::from(time.ns));
+            return !local.is_file() || listed != (local.len(), local.mtime(), local.mtime_nsec());
+        }
+
+        let mut project = self.record.grants.project.iter();
+        let is_in_project = project.any(|project| entry.path.starts_with(project.as_path()));
+        let changed_us =
+            i128::from(local.ctime()) * 1_000_000 + i128::from(local.ctime_nsec()) / 1_000;
+        is_in_project
+            && !git::is_in_objects(&entry.path)
+            && changed_us > i128::from(self.job.spec.origin.listed_at.0)
+    }
+
+    /// What the view has of an entry so far.
+    fn content(&self, id: EntryId) -> NodeContent {
+        let node = self.job.view.find(&self.scan[id].path).node();
+        node.map_or(NodeContent::Pending, |node| self.job.view.content(&node))
+    }
+
+    fn list(&mut self, directory: EntryId) -> Option<Vec<EntryId>> {
+        if self.scan[directory].is_present {
+            return self.scan.children(directory);
+        }
+
+        let children = self.scan.list(directory)?;
+        self.hints
+            .listed
+            .insert((&self.scan[directory].path).into());
+        for &child in &children {
+            let entry = &self.scan[child];
+            if entry.metadata.is_file() && !entry.is_hidden && self.has_changed(child) {
+                self.scan.mark_changed(child);
+            }
+        }
+        Some(children)
+    }
+
+    /// Stores a file unless that needs consent. Returns true if it is stored.
+    fn store(&mut self, file: EntryId) -> bool {
+        let entry = &self.scan[file];
+        if entry.is_present {
+            return true;
+        }
+
+        let length = entry.metadata.len();
+        let is_over_limit = self.job.answered_bytes + self.bytes + length > ANSWERED_SIZE_MAX;
+        if is_over_limit && !entry.verdict.is_chosen || !self.scan.store(file, 0) {
+            return false;
+        }
+        self.bytes += length;
+        self.hints.files.insert((&self.scan[file].path).into());
+        true
+    }
+
+    /// Adds what lies near an entry, nearest first. A listing brings only further listings.
+    fn add_surroundings(&mut self, id: EntryId, with_files: bool) {
+        let mut done = None;
+        let mut at = id;
+        loop {
+            if self.scan[at].metadata.is_dir() {
+                self.fill(at, done, with_files);
+            }
+            if self.scan.judge.is_environment(&self.scan[at].path) {
+                let used = with_files.then(|| (&self.scan[at].path).into());
+                return self.hints.environments.extend(used);
+            }
+
+            // The other directories of a project have other subjects.
+            let parent = &self.scan[self.scan[at].parent];
+            let is_project = self.record.grants.project == Some((&parent.path).into());
+            if is_project
+                || parent.verdict.rule != Rule::Send
+                || parent.path == self.scan[at].path
+                || !self.is_in_view(&parent.path)
+            {
+                return;
+            }
+            done = Some(at);
+            at = self.scan[at].parent;
+        }
+    }
+
+    /// Adds a directory and all below it except `done`, as far as there is room.
+    fn fill(&mut self, top: EntryId, done: Option<EntryId>, with_files: bool) {
+        let mut open = VecDeque::from([top]);
+        while self.room.entries > 0
+            && let Some(id) = open.pop_front()
+        {
+            self.room.entries -= 1;
+            let entry = &self.scan[id];
+            let is_left = self.record.not_copied.contains(&(&entry.path).into());
+            if Some(id) == done || id != top && is_left {
+                continue;
+            }
+
+            if entry.can_be_listed() && (id == top || !is_apart_from_environment(&entry.path)) {
+                let children = match self.content(id) {
+                    NodeContent::Known(_) => self.scan.children(id),
+                    NodeContent::Pending if !self.has_changed(id) => self.list(id),
+                    NodeContent::Pending | NodeContent::Denied | NodeContent::Changed => None,
+                };
+                open.extend(children.unwrap_or_default());
+            } else if with_files && self.is_missing(id) {
+                let size = size_of_file(&self.scan, id);
+                if size <= self.room.bytes && self.store(id) {
+                    self.room.bytes -= size;
+                }
+            }
+        }
+    }
+
+    /// True for a file that the job sees, and may have, but has not got.
+    fn is_missing(&self, file: EntryId) -> bool {
+        let entry = &self.scan[file];
+        let is_listed = self.scan[entry.parent].is_present;
+        entry.can_be_sent()
+            && !entry.is_present
+            && entry.metadata.len() > 0
+            && (is_listed || self.job.view.find(&entry.path).node().is_some())
+            && self.content(file) == NodeContent::Pending
+            && !self.has_changed(file)
+    }
+
+    /// Adds all that `zg submit` would have stored.
+    fn add_all_files(&mut self) {
+        let room = std::mem::replace(&mut self.room, Room::ENDLESS);
+        for path in &self.record.copied {
+            if let Some(top) = self.scan.find(path.as_path()) {
+                self.fill(top, None, true);
+            }
+        }
+        self.room = room;
+    }
+
+    /// Adds the next slice of an environment. Returns false if nothing of it is left to send.
+    fn add_rest_of(&mut self, environment: &Path) -> bool {
+        let top = self.scan.find(environment);
+        let Some(top) = top.filter(|_| self.job.answered_bytes < ANSWERED_SIZE_MAX / 2) else {
+            return false;
+        };
+
+        // Larger files go last, and all at once.
+        for bytes in [ROOM_MIN.bytes << DOUBLINGS_MAX, ANSWERED_SIZE_MAX / 4] {
+            self.room = Room {
+                bytes,
+                ..Room::ENDLESS
+            };
+            self.fill(top, None, true);
+            if self.bytes > 0 {
+                break;
+            }
+        }
+        self.hints = Hints::default();
+        self.bytes > 0
+    }
+
+    /// Also returns false if the layer says nothing.
+    fn to_layer(&self) -> Result<(FileSet, bool), Failure> {
+        let mut set = self.scan.to_layers(1, &|_| false)?.remove(0);
+        for (path, is_directory, state) in &self.refused {
+            set.put_unknown(path, *is_directory, *state);
+        }
+
+        let has_news = self.scan.ids().any(|id| self.scan[id].is_present);
+        Ok((set, has_news || !self.refused.is_empty()))
+    }
+}
+
+impl Room {
+    const ENDLESS: Self = Self {
+        bytes: u64::MAX,
+        entries: usize::MAX,
+    };
+}

@@ -1,0 +1,110 @@
+//! What a view has to know about git: the tracked files, and the credentials in its configuration.
+
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use wire::job::as_path;
+
+/// Without these, git reads every file, because inodes and owners differ on a worker.
+pub(crate) const SETTINGS: [(&str, &str); 2] =
+    [("core.checkStat", "minimal"), ("core.trustCtime", "false")];
+/// A setting whose name has one of these is a credential.
+const SECRET_WORDS: [&str; 5] = ["pass", "token", "secret", "extraheader", "apikey"];
+const CONFIGURATIONS: [&str; 3] = [".gitconfig", ".gitmodules", ".lfsconfig"];
+
+/// The absolute paths of a repository's tracked files. There are none if git fails.
+pub(super) fn tracked_files(top: &Path) -> HashSet<PathBuf> {
+    if !top.join(".git").exists() {
+        return HashSet::new();
+    }
+
+    // The configuration of a repository could name a program to run as its monitor.
+    let output = Command::new("git")
+        .args(["-c", "core.fsmonitor=false", "ls-files", "-z"])
+        .current_dir(top)
+        .env_remove("GIT_DIR")
+        .env_remove("GIT_INDEX_FILE")
+        .stdin(Stdio::null())
+        .output();
+    let names = output.map(|output| output.stdout).unwrap_or_default();
+
+    let names = names.split(|byte| *byte == 0);
+    let inner = names.filter_map(|name| crate::local::inner_path(as_path(name)));
+    inner.map(|inner| top.join(inner)).collect()
+}
+
+/// True for the large parts of a repository, whose files never change once they exist.
+pub(super) fn is_in_objects(path: &Path) -> bool {
+    let mut below = path.iter().skip_while(|name| *name != ".git");
+    below.any(|name| name == "objects" || name == "lfs")
+}
+
+pub(super) fn is_configuration(path: &Path) -> bool {
+    let is_of_repository = (path.ends_with("config") || path.ends_with("config.worktree"))
+        && path.iter().any(|name| name == ".git" || name == "git");
+    is_of_repository || CONFIGURATIONS.iter().any(|name| path.ends_with(name))
+}
+
+/// Returns a configuration of the same length without passwords and tokens.
+pub(super) fn without_credentials(text: &[u8]) -> Vec<u8> {
+    let mut clean = Vec::with_capacity(text.len());
+    for line in text.split_inclusive(|byte| *byte == b'\n') {
+        let content = line.strip_suffix(b"\n").unwrap_or(line);
+        let mut kept = if is_secret_setting(content) {
+            Vec::new()
+        } else {
+            without_users(content)
+        };
+
+        kept.resize(content.len(), b' ');
+        clean.extend(kept);
+        clean.extend(&line[content.len()..]);
+    }
+    clean
+}
+
+fn is_secret_setting(line: &[u8]) -> bool {
+    let line = String::from_utf8_lossy(line).to_lowercase();
+    let Some((name, value)) = line.split_once('=').filter(|_| !line.starts_with('[')) else {
+        return false;
+    };
+    // A helper may be a script that prints the password.
+    SECRET_WORDS.iter().any(|word| name.contains(word)) || value.contains("password=")
+}
+
+/// Removes `USER:PASSWORD@` from the web addresses in a line. A token may take the user's place.
+fn without_users(line: &[u8]) -> Vec<u8> {
+    let mut kept = Vec::new();
+    let mut rest = line;
+    while let Some((byte, after)) = rest.split_first() {
+        kept.push(*byte);
+        rest = after;
+
+        if kept.ends_with(b"http://") || kept.ends_with(b"https://") {
+            let host = rest.split(|byte| b"/\" ".contains(byte)).next();
+            let at = host.and_then(|host| host.iter().rposition(|byte| *byte == b'@'));
+            rest = at.map_or(rest, |at| &rest[at + 1..]);
+        }
+    }
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_configuration_loses_its_credentials_and_keeps_its_length() {
+        let text = "[remote \"origin\"]\n\turl = https://ann:SECRET@host/a.git\n\
+            \tpushurl = git@host:a.git\n[url \"https://SECRET@host/\"]\n\
+            [http]\n\textraHeader = Authorization: SECRET\n[user]\n\temail = ann@host";
+        let clean = String::from_utf8(without_credentials(text.as_bytes())).unwrap();
+
+        assert_eq!(clean.len(), text.len());
+        assert!(!clean.contains("SECRET"), "{clean}");
+        for kept in ["https://host/a.git", "git@host:a.git", "email = ann@host"] {
+            assert!(clean.contains(kept), "{clean}");
+        }
+    }
+}

@@ -1,0 +1,820 @@
+//! Plans the view of a job: its roots, and the layers that are stored before it is acknowledged.
+
+use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use client::escape::quoted;
+use client::quantity::size_text;
+use client::report::Failure;
+use client::request::Text;
+use client::{HINTS_LAYER_PATH, JobRequest, LISTING_LAYER_PATH};
+use wire::job::{MountKind, can_be_covered, is_of_system, without_dots};
+use wire::view::{Copying, JobView, LAYERS_PATH, ROWS_LAYER_PATH, ViewOrigin, ViewRoot};
+
+use super::judge::Judge;
+use super::parts::{Part, SMALL_SIZE_MAX, divide, size_of_file};
+use super::places::{Roots, lift, siblings_of};
+use super::records::{Hints, ViewRecord, texts};
+use super::rules::{Rule, shipped_rules};
+use super::scan::{EntryId, Scan};
+use super::software::prefix_of;
+use super::wanted::WantedPaths;
+use crate::local::LocalInput;
+use crate::project::{JobFiles, PlannedTree, ProjectPlan, listed, mount, placed_inputs};
+
+/// The beginning of the input path of an environment.
+pub(crate) const SOFTWARE_LAYER_PATH: &[u8] = b".zg/view/software-";
+/// Bytes of a project that are stored with a job whose user waits for it, and with any other.
+const ATTENDED_BUDGET: u64 = 32 << 20;
+const BUDGET: u64 = 256 << 20;
+/// While its user waits, a part that is not stored is listed only if it has no more entries.
+const ATTENDED_LISTED_MAX: usize = 2_000;
+/// Maximum number of the paths outside the folder that a worker copies one by one.
+const COPIED_MAX: usize = 64;
+
+struct PlannedLayer {
+    /// Its input path.
+    path: Vec<u8>,
+    /// The directory whose index has the hashes of its files.
+    root: PathBuf,
+    title: Option<String>,
+}
+
+struct ViewPlanner<'a> {
+    files: &'a JobFiles<'a>,
+    request: &'a JobRequest,
+    wanted: &'a WantedPaths,
+    scan: Scan<'a>,
+    roots: Roots,
+    /// The real path of the project, or else of the current directory.
+    folder: &'a Path,
+    layers: Vec<PlannedLayer>,
+    /// Bytes that may still be stored without a reason.
+    budget: u64,
+    /// What a worker that cannot mount has to copy, besides the folder.
+    copied: BTreeSet<PathBuf>,
+    /// The parts of the project that it would lack, and those of git that it can do without.
+    left: Vec<EntryId>,
+    left_objects: Vec<EntryId>,
+    /// True if `zg submit` would store more.
+    is_partial: bool,
+    plan: ProjectPlan,
+}
+
+/// Returns `None` if the current directory is hidden.
+pub(crate) fn plan(
+    request: &JobRequest,
+    files: &JobFiles<'_>,
+) -> Result<Option<ProjectPlan>, Failure> {
+    let listed_at = node::Clock::new().wall();
+    let directory = &files.here.path;
+    let mut wanted = WantedPaths::find(request, &files.command, directory);
+    let folder = wanted.project.clone().unwrap_or_else(|| directory.clone());
+
+    let words = request.command.iter().chain(&request.shell);
+    let mut words: Vec<&[u8]> = words.map(|word| &word.0[..]).collect();
+    words.push(directory.as_os_str().as_bytes());
+    let hints_name = Hints::name(files.options.computer, &folder, &words);
+    let mut hints = Hints::load(&hints_name);
+    let mut other_hints = Hints::of_others(&hints_name);
+    if !files.options.is_attended {
+        hints.extend(std::mem::take(&mut other_hints));
+    }
+    if request.image.is_none() {
+        wanted.add_own_environments(directory);
+    }
+
+    let grants = grants_of(&wanted, files);
+    let judge = Judge::new(&files.options.rules, &grants);
+    let mut planner = ViewPlanner::new(request, files, &wanted, &folder, Scan::new(&judge)?);
+    let is_hidden = planner
+        .scan
+        .follow(directory)
+        .map_or(true, |id| planner.scan[id].is_hidden);
+    if is_hidden && planner.roots.folder.is_some() {
+        return Ok(None);
+    }
+
+    let (own, placed) = planner.sort_inputs();
+    planner.add_roots(&own);
+    planner.store_environments(&hints);
+    planner.store_inputs(&own)?;
+    planner.store_rows()?;
+    planner.store_project();
+    planner.store_hints(&hints, &other_hints);
+    planner.list_surroundings(&placed);
+    if let Some(error) = planner.scan.error.take() {
+        return Err(error.into());
+    }
+
+    let record = ViewRecord {
+        grants,
+        hints: hints_name,
+        ..planner.to_record()
+    };
+    let origin = ViewOrigin {
+        computer: files.options.computer,
+        name: node::directory::host_name(),
+        grants: record.save()?,
+        listed_at,
+    };
+    planner.finish(origin, &placed).map(Some)
+}
+
+fn grants_of(wanted: &WantedPaths, files: &JobFiles<'_>) -> super::judge::Grants {
+    let mut grants = wanted.to_grants();
+
+    let (inputs, matched) = files.spelled_and_matched();
+    grants.inputs = inputs;
+
+    let named = files.command.named.iter().chain(&files.command.programs);
+    let named = named.filter(|path| path.is_file()).chain(&matched);
+    grants.named = named.filter_map(|path| wanted.vouched(path)).collect();
+    grants
+}
+
+impl<'a> ViewPlanner<'a> {
+    fn new(
+        request: &'a JobRequest,
+        files: &'a JobFiles<'a>,
+        wanted: &'a WantedPaths,
+        folder: &'a Path,
+        scan: Scan<'a>,
+    ) -> Self {
+        let mut roots = Roots::default();
+        roots.folder = request.cwd.is_none().then(|| folder.to_owned());
+
+        Self {
+            files,
+            request,
+            wanted,
+            scan,
+            roots,
+            folder,
+            layers: Vec::new(),
+            budget: if files.options.is_attended {
+                ATTENDED_BUDGET
+            } else {
+                BUDGET
+            },
+            copied: BTreeSet::new(),
+            left: Vec::new(),
+            left_objects: Vec::new(),
+            is_partial: false,
+            plan: ProjectPlan::default(),
+        }
+    }
+
+    /// False if programs see only the folder.
+    fn has_roots(&self) -> bool {
+        self.request.image.is_none()
+    }
+
+    /// True for a path at which `--host-tmp` shows the worker's own files.
+    fn is_of_worker(&self, path: &Path) -> bool {
+        self.request.host_tmp && (path.starts_with("/tmp") || path.starts_with("/var/tmp"))
+    }
+
+    fn can_cover(&self, path: &Path) -> bool {
+        can_be_covered(path) && !self.is_of_worker(path)
+    }
+
+    fn add_root(&mut self, path: &Path) {
+        let real = path.canonicalize().unwrap_or_default();
+        if self.has_roots() && !self.is_of_worker(path) && !self.is_of_worker(&real) {
+            self.roots.add(path);
+        }
+    }
+
+    fn add_layer(&mut self, path: &[u8], root: &Path, title: Option<String>) -> usize {
+        self.layers.push(PlannedLayer {
+            path: path.to_vec(),
+            root: root.to_owned(),
+            title,
+        });
+        self.layers.len() - 1
+    }
+
+    /// Follows a path, and returns its entry if that is in the view.
+    fn follow(&mut self, path: &Path) -> Option<EntryId> {
+        let real = path.canonicalize().ok()?;
+        let found = self
+            .roots
+            .contains(&real)
+            .then(|| self.scan.follow(path).ok())?;
+        found.filter(|id| !self.scan[*id].is_hidden && self.scan[*id].verdict.rule != Rule::Shared)
+    }
+
+    /// Lists a directory, or else the one in which it is missing.
+    fn list(&mut self, directory: &Path) {
+        let existing = directory.ancestors().find(|above| above.is_dir());
+        if let Some(id) = existing.and_then(|path| self.follow(path)) {
+            self.scan.list(id);
+        }
+    }
+
+    /// Notes that a worker which cannot mount needs this entry, also at the typed path.
+    fn copy(&mut self, id: EntryId, typed: &Path) {
+        for path in [self.scan[id].path.clone(), without_dots(typed)] {
+            let is_environment =
+                path == self.scan[id].path && self.scan.judge.is_environment(&path);
+            let is_apart = !path.starts_with(self.folder) || is_environment;
+            if is_apart && self.can_cover(&path) && !self.wanted.is_above_user(&path) {
+                self.copied.insert(path);
+            }
+        }
+    }
+
+    /// Returns the inputs that keep their paths, and those that get one in the working directory.
+    fn sort_inputs(&self) -> (Vec<&'a LocalInput>, Vec<&'a LocalInput>) {
+        let has_sandbox = self.has_roots() && !self.request.no_sandbox;
+        self.files.options.inputs.iter().partition(|input| {
+            let real = input.path.canonicalize().unwrap_or_default();
+            let is_shown = real.starts_with(self.folder) || has_sandbox && self.can_cover(&real);
+            input.is_unplaced && is_shown
+        })
+    }
+
+    fn add_roots(&mut self, inputs: &[&LocalInput]) {
+        let files = self.files;
+        let wanted = self.wanted;
+        let here = files.here;
+
+        let mut paths = vec![self.folder.to_owned()];
+        paths.extend(here.typed_folder(self.folder));
+        paths.extend(here.typed.clone());
+        paths.extend(std::env::home_dir().filter(|_| wanted.home.is_some()));
+        paths.extend(wanted.project.iter().flat_map(|it| siblings_of(it)));
+
+        paths.extend(inputs.iter().map(|input| here.path.join(&input.path)));
+        paths.extend(files.chunks.sources.iter().cloned());
+        paths.extend(files.command.local.iter().cloned());
+
+        let software = wanted.used.iter().chain(&wanted.active);
+        paths.extend(software.chain(&wanted.modules).cloned());
+        for program in &wanted.programs {
+            let real = program.canonicalize().unwrap_or_default();
+            for path in [program, &real] {
+                let prefix = prefix_of(path).filter(|it| can_be_covered(it));
+                paths.push(prefix.unwrap_or(path).to_owned());
+            }
+        }
+
+        let mut parents = BTreeSet::new();
+        for path in paths {
+            // Rows may have a million files in one directory.
+            if path.is_dir()
+                || path.is_symlink()
+                || !path.parent().is_some_and(can_be_covered)
+                || parents.insert(path.parent().map(Path::to_owned))
+            {
+                self.add_root(&path);
+                self.add_root(&path.canonicalize().unwrap_or_default());
+            }
+        }
+    }
+
+    fn store_environments(&mut self, hints: &Hints) {
+        let asked = hints.environments.iter().map(Text::as_path);
+        let used = self.wanted.used.iter().map(PathBuf::as_path);
+        for path in used.chain(asked) {
+            self.store_environment(path, true);
+        }
+
+        for path in &self.wanted.active {
+            self.store_environment(path, !self.files.options.is_attended);
+        }
+        if !self.wanted.used.is_empty() {
+            self.plan.project.architecture = Some(std::env::consts::ARCH.into());
+        }
+    }
+
+    /// Each environment has a layer of its own, which stays the same from job to job.
+    fn store_environment(&mut self, path: &Path, is_stored_now: bool) {
+        let Some(id) = self
+            .follow(path)
+            .filter(|id| self.scan[*id].verdict.rule == Rule::Send)
+        else {
+            return;
+        };
+        self.copy(id, path);
+        if self.scan[id].is_present {
+            return;
+        }
+        if !is_stored_now {
+            self.is_partial = true;
+            return;
+        }
+
+        let real = self.scan[id].path.clone();
+        let number = (self.layers.len() + 1).to_string();
+        let title = Some(self.files.here.shown(&real));
+        let layer = self.add_layer(
+            &[SOFTWARE_LAYER_PATH, number.as_bytes()].concat(),
+            &real,
+            title,
+        );
+        self.scan.store_all(id, layer);
+    }
+
+    fn store_inputs(&mut self, inputs: &[&LocalInput]) -> Result<(), Failure> {
+        let layer = self.add_layer(&[LAYERS_PATH, b"inputs"].concat(), self.folder, None);
+        for input in inputs {
+            let path = self.files.here.path.join(&input.path);
+            if let Some(id) = self.follow_input(&path)? {
+                self.scan.store_all(id, layer);
+                self.copy(id, &path);
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails unless a path may be sent. `None` if it is the worker's own.
+    fn follow_input(&mut self, path: &Path) -> Result<Option<EntryId>, Failure> {
+        let (Ok(id) | Err(id)) = self.scan.follow(path);
+        let entry = &self.scan[id];
+        if entry.verdict.rule == Rule::Shared {
+            return Ok(None);
+        }
+        if entry.verdict.rule == Rule::Send && !entry.is_hidden && !entry.is_own_secret() {
+            return Ok(Some(id));
+        }
+        Err(crate::project::refusal(&self.files.here.shown(path), entry))
+    }
+
+    fn store_rows(&mut self) -> Result<(), Failure> {
+        let layer = self.add_layer(ROWS_LAYER_PATH, self.folder, None);
+
+        let mut outside = Vec::new();
+        for path in &self.files.chunks.sources {
+            let Some(id) = self.follow_input(path)? else {
+                continue;
+            };
+            self.scan.store_all(id, layer);
+            if self.files.chunks.at_own_paths.contains(path) {
+                let typed =
+                    Some(path).filter(|it| self.files.here.in_folder(it, self.folder).is_none());
+                let real = Some(&self.scan[id].path).filter(|it| !it.starts_with(self.folder));
+                outside.extend(typed.into_iter().chain(real).cloned());
+            }
+        }
+
+        let directories = crate::project::chunk_directories(&outside, self.has_roots())?;
+        let mounts = directories
+            .iter()
+            .map(|it| mount(it, MountKind::ChunkFiles));
+        self.plan.project.mounts.extend(mounts);
+        Ok(())
+    }
+
+    fn store_project(&mut self) {
+        let directory = &self.files.here.path;
+        let is_attended = self.files.options.is_attended;
+        let title = Some("the project".to_owned());
+        let layer = self.add_layer(&[LAYERS_PATH, b"project"].concat(), self.folder, title);
+        self.store_named(layer);
+
+        let project = self
+            .wanted
+            .project
+            .as_ref()
+            .filter(|_| self.roots.folder.is_some());
+        let Some(project) = project.and_then(|path| self.follow(path)) else {
+            return self.store_modules(layer);
+        };
+        let bytes_max = if is_attended { BUDGET } else { u64::MAX };
+        let parts = divide(&mut self.scan, project, directory, bytes_max);
+
+        // git's state does not count, since 0.1.0 stored a whole budget of other files.
+        let mut room = BUDGET;
+        for part in &parts.state {
+            self.budget += part.bytes.min(BUDGET / 4);
+            room += part.bytes.min(BUDGET / 4);
+        }
+
+        let mut left_bytes = 0;
+        for part in parts.state.iter().chain(&parts.sources) {
+            if !self.store_part(part, layer, &mut room) {
+                self.left.extend(part.top);
+                left_bytes += part.bytes;
+            }
+        }
+        for part in &parts.objects {
+            if !self.store_part(part, layer, &mut room) {
+                self.left_objects.extend(part.top);
+            }
+        }
+        if !is_attended && !self.left.is_empty() {
+            let is_cut = parts.sources.iter().any(|part| part.is_cut);
+            self.note_left(left_bytes, is_cut);
+        }
+
+        for id in parts
+            .environments
+            .into_iter()
+            .filter(|_| self.request.image.is_none() || !is_attended)
+        {
+            let path = self.scan[id].path.clone();
+            self.store_environment(&path, !is_attended);
+        }
+        self.store_modules(layer);
+
+        self.left.extend(parts.withheld);
+        for link in parts.links {
+            if self.leads_to_uncopied(link) {
+                self.left.push(link);
+            }
+        }
+    }
+
+    /// Stores the files that the command names and, as 0.1.0 did, the directories.
+    fn store_named(&mut self, layer: usize) {
+        let command = &self.files.command;
+        let mut foreign = Vec::new();
+        for path in command.programs.iter().chain(&command.named) {
+            let real = path.canonicalize().unwrap_or_default();
+            let Some(id) = self.follow(path) else {
+                let is_foreign = !self.roots.contains(&real) && self.can_cover(&real);
+                if is_foreign && !self.files.options.rules.is_shared(&real) {
+                    foreign.push(path);
+                }
+                continue;
+            };
+
+            let is_around = self.files.here.path.starts_with(&real);
+            let is_own = real.starts_with(self.folder) && !is_around;
+            if self.scan[id].metadata.is_file() {
+                if self.scan.store(id, layer) {
+                    self.copy(id, path);
+                }
+            } else if is_own && !self.files.options.is_attended {
+                self.scan.store_all(id, layer);
+            } else {
+                self.scan.list(id);
+            }
+        }
+
+        let is_warned = self.has_roots() && !self.request.no_sandbox;
+        if let Some(path) = foreign.first().filter(|_| is_warned) {
+            self.plan.notes.push(format!(
+                "{} is outside your project and your home, so chunks get the worker's own; to send \
+                 yours, add --input {}",
+                path.display(),
+                quoted(path)
+            ));
+        }
+    }
+
+    /// Stores a part if the budget allows. Returns false if that of `zg submit`, of which `room` is
+    /// left, would not.
+    fn store_part(&mut self, part: &Part, layer: usize, room: &mut u64) -> bool {
+        let is_attended = self.files.options.is_attended;
+        let fits = !part.is_cut && part.bytes <= *room;
+        if fits {
+            *room -= part.bytes;
+        }
+
+        let is_large_file =
+            part.directories.is_empty() && part.files.len() == 1 && part.bytes > SMALL_SIZE_MAX;
+        let is_stored = fits && part.bytes <= self.budget && !(is_attended && is_large_file);
+        if is_stored {
+            self.budget -= part.bytes;
+            for file in &part.files {
+                self.scan.store(*file, layer);
+            }
+        }
+        self.is_partial |= fits && !is_stored;
+
+        // A listing lets the user change the other files of a directory while the job waits.
+        let is_short = part.files.len() + part.directories.len() <= ATTENDED_LISTED_MAX;
+        if is_stored || !part.is_cut && (is_short || !is_attended) {
+            for directory in &part.directories {
+                self.scan.list(*directory);
+            }
+            part.files.iter().for_each(|file| self.scan.show(*file));
+        }
+        fits
+    }
+
+    fn note_left(&mut self, bytes: u64, is_cut: bool) {
+        let amount = format!(
+            "{}{}",
+            if is_cut { "more than " } else { "" },
+            size_text(bytes)
+        );
+        self.plan.notes.push(format!(
+            "{amount} of the project were not stored ({}). If chunks read them, this computer must \
+             stay on; to store them now, add --input",
+            self.left_names()
+        ));
+    }
+
+    fn left_names(&self) -> String {
+        listed(
+            self.left
+                .iter()
+                .map(|id| self.files.here.shown(&self.scan[*id].path)),
+        )
+    }
+
+    /// Stores the directories outside the project from which interpreters import.
+    fn store_modules(&mut self, layer: usize) {
+        for path in &self.wanted.modules {
+            let is_apart = !path.starts_with(self.folder) && !self.wanted.is_above_user(path);
+            let Some(id) = self.follow(path).filter(|_| is_apart) else {
+                continue;
+            };
+            if self.scan[id].verdict.rule == Rule::Ask {
+                if !self.files.options.is_attended {
+                    self.plan.notes.push(format!(
+                        "a chunk that imports from {} waits until you run: zg allow {}",
+                        path.display(),
+                        quoted(&self.scan[id].path)
+                    ));
+                }
+                continue;
+            }
+
+            self.copy(id, path);
+            if self.files.options.is_attended {
+                self.is_partial = true;
+            } else if !self.scan.store(id, layer) {
+                let real = self.scan[id].path.clone();
+                let mut room = BUDGET;
+                self.budget = BUDGET;
+                for part in divide(&mut self.scan, id, &real, BUDGET).sources {
+                    self.store_part(&part, layer, &mut room);
+                }
+            }
+        }
+    }
+
+    /// True for a link that would dangle on a worker that cannot mount.
+    fn leads_to_uncopied(&self, link: EntryId) -> bool {
+        let Ok(target) = self.scan[link].path.canonicalize() else {
+            return false;
+        };
+        let mounts = self.plan.project.mounts.iter().map(|mount| mount.path());
+        let mut copied = self
+            .copied
+            .iter()
+            .map(PathBuf::as_path)
+            .chain(mounts)
+            .chain([self.folder]);
+        self.can_cover(&target)
+            && self.has_roots()
+            && !self.files.options.rules.is_shared(&target)
+            && !copied.any(|path| target.starts_with(path))
+    }
+
+    /// `others` are the hints of other commands, which only fill the rest of the budget.
+    fn store_hints(&mut self, hints: &Hints, others: &Hints) {
+        let title = Some("what earlier jobs have asked for".to_owned());
+        let layer = self.add_layer(HINTS_LAYER_PATH, self.folder, title);
+        self.settle();
+
+        for path in &hints.listed {
+            if let Some(id) = self.find_hinted(path) {
+                self.scan.list(id);
+            }
+        }
+        for path in &hints.files {
+            if let Some(id) = self.find_hinted(path) {
+                self.scan.store(id, layer);
+            }
+        }
+
+        for path in &others.files {
+            let id = self
+                .find_hinted(path)
+                .filter(|id| !self.scan[*id].is_present);
+            let Some(id) = id else { continue };
+            let size = size_of_file(&self.scan, id);
+            if size <= self.budget.min(SMALL_SIZE_MAX) && self.scan.store(id, layer) {
+                self.budget -= size;
+            }
+        }
+    }
+
+    fn find_hinted(&mut self, path: &Text) -> Option<EntryId> {
+        let path = path.as_path();
+        self.roots.contains(path).then(|| self.scan.find(path))?
+    }
+
+    /// Lists the directories in which programs look for things, and those that get other inputs.
+    fn list_surroundings(&mut self, placed: &[&LocalInput]) {
+        let files = self.files;
+        self.list(&files.here.path);
+        for path in &self.wanted.searched {
+            self.list(path);
+        }
+
+        let shared = files.options.rules.shared_paths().map(Path::to_owned);
+        let targets = placed.iter().map(|input| &input.to);
+        let targets = targets
+            .chain(&files.options.stored)
+            .chain(&files.chunks.targets);
+        let mut targets: BTreeSet<PathBuf> = targets.map(|to| files.here.path.join(to)).collect();
+        targets.extend(shared.chain(files.options.built.iter().map(|it| it.path().to_owned())));
+        if let Some(home) = &self.wanted.home {
+            targets.extend(shipped_rules().iter().map(|(_, inner)| home.join(inner)));
+        }
+
+        let parents: BTreeSet<&Path> = targets.iter().filter_map(|it| it.parent()).collect();
+        for parent in parents {
+            self.list(parent);
+        }
+        self.settle();
+    }
+
+    /// Lists the directories above all that is shown, and adds the targets of links as roots.
+    fn settle(&mut self) {
+        let mut followed = BTreeSet::new();
+        loop {
+            let mut has_changed = false;
+            for id in self.scan.ids() {
+                let parent = self.scan[id].parent;
+                if !self.scan[id].is_shown {
+                    continue;
+                }
+
+                if !self.scan[parent].is_present && self.roots.contains(&self.scan[parent].path) {
+                    has_changed |= self.scan.list(parent).is_some();
+                }
+                let is_link = self.scan[id].metadata.is_symlink() && !self.scan[id].is_hidden;
+                if is_link && self.scan[parent].is_present && followed.insert(id) {
+                    self.add_target_of(id);
+                    has_changed = true;
+                }
+            }
+            if !has_changed {
+                return;
+            }
+        }
+    }
+
+    fn add_target_of(&mut self, link: EntryId) {
+        let path = self.scan[link].path.clone();
+        let (Ok(target), Ok(real)) = (path.read_link(), path.canonicalize()) else {
+            return;
+        };
+        if is_of_system(&real) {
+            return;
+        }
+
+        let target = without_dots(&path.parent().unwrap_or(&path).join(target));
+        if target != real || !self.roots.contains(&real) {
+            self.add_root(&target);
+            self.add_root(&real);
+            self.follow(&path);
+        }
+    }
+
+    /// Each root that can be shown, with its real path.
+    fn mounts(&mut self) -> Vec<(PathBuf, PathBuf)> {
+        let mut mounts = self.roots.to_mounts();
+        mounts.retain(|(_, real)| self.follow(real).is_some());
+        mounts
+    }
+
+    fn to_record(&mut self) -> ViewRecord {
+        let mounts = self.mounts();
+        let roots = mounts
+            .iter()
+            .map(|(_, real)| real)
+            .chain(&self.roots.folder);
+        let project = self
+            .wanted
+            .project
+            .iter()
+            .filter(|_| self.roots.folder.is_some());
+        let copied = self
+            .copied
+            .iter()
+            .filter(|it| it.canonicalize().is_ok_and(|real| real == **it));
+        ViewRecord {
+            roots: texts(roots),
+            copied: texts(project.chain(copied)),
+            not_copied: texts(self.left_objects.iter().map(|id| &self.scan[*id].path)),
+            ..ViewRecord::default()
+        }
+    }
+
+    fn finish(
+        mut self,
+        origin: ViewOrigin,
+        placed: &[&LocalInput],
+    ) -> Result<ProjectPlan, Failure> {
+        let copying = match () {
+            () if !self.left.is_empty() => Copying::Impossible,
+            () if self.is_partial => Copying::AfterAsking,
+            () => Copying::Ready,
+        };
+        if copying == Copying::Impossible {
+            self.plan.left = Some(self.left_names());
+        }
+
+        let view = JobView {
+            copying,
+            origin,
+            ..self.to_view()
+        };
+        self.plan.project.view = Some(view);
+        self.plan
+            .project
+            .interpreters
+            .clone_from(&self.wanted.interpreters);
+        self.add_mounts();
+
+        self.add_trees(placed)?;
+        Ok(self.plan)
+    }
+
+    fn to_view(&mut self) -> JobView {
+        let bytes = |path: &Path| path.as_os_str().as_bytes().to_vec();
+        let rules = &self.files.options.rules;
+        let roots = self.mounts().into_iter().map(|(path, real)| ViewRoot {
+            path: bytes(&path),
+            real: bytes(&real),
+        });
+        let home = self.wanted.home.as_deref();
+        let home =
+            home.filter(|home| self.has_roots() && self.can_cover(home) && !rules.is_shared(home));
+        let folder = self.roots.folder.as_deref();
+        let inner = folder.and_then(|folder| self.files.here.path.strip_prefix(folder).ok());
+
+        JobView {
+            folder: folder.map(bytes),
+            subdirectory: inner.map(bytes).unwrap_or_default(),
+            home: home.map(bytes),
+            roots: roots.collect(),
+            shared: rules
+                .shared_paths()
+                .filter(|_| self.has_roots())
+                .map(bytes)
+                .collect(),
+            ..JobView::default()
+        }
+    }
+
+    /// Sets what a worker that cannot mount the view shows at absolute paths.
+    fn add_mounts(&mut self) {
+        let folder = self.roots.folder.as_deref().filter(|it| self.can_cover(it));
+        self.plan.project.folder = folder.map(|it| it.as_os_str().as_bytes().to_vec());
+        if !self.has_roots() {
+            return;
+        }
+
+        let alias = folder.and_then(|folder| self.files.here.typed_folder(folder));
+        let mounts = &mut self.plan.project.mounts;
+        mounts.extend(alias.iter().map(|alias| mount(alias, MountKind::Folder)));
+
+        let is_in_alias = |path: &Path| alias.iter().any(|alias| path.starts_with(alias));
+        let built = &self.files.options.built;
+        self.copied
+            .retain(|path| !is_in_alias(path) && built.iter().all(|it| it.path() != path));
+        lift(&mut self.copied, COPIED_MAX);
+        for path in &self.copied {
+            let mut above = path.ancestors().skip(1);
+            if !above.any(|above| self.copied.contains(above)) && !self.folder.starts_with(path) {
+                mounts.push(mount(path, MountKind::Software));
+            }
+        }
+    }
+
+    fn add_trees(&mut self, placed: &[&LocalInput]) -> Result<(), Failure> {
+        let directory = self
+            .roots
+            .folder
+            .as_ref()
+            .map(|_| self.files.here.path.as_path());
+        let set = placed_inputs(&mut self.scan, placed, self.files, directory)?;
+        let path = directory.map_or(Vec::new(), |_| [LAYERS_PATH, b"placed"].concat());
+        self.plan.trees.push(PlannedTree {
+            path,
+            root: self.folder.to_owned(),
+            set,
+            title: None,
+        });
+
+        self.add_layer(LISTING_LAYER_PATH, self.folder, None);
+        let is_outside = |path: &Path| !self.roots.contains(path);
+        let sets = self.scan.to_layers(self.layers.len(), &is_outside)?;
+
+        let program = self.files.command.local_program.as_ref();
+        let program = program.and_then(|path| path.canonicalize().ok());
+        for (layer, mut set) in std::mem::take(&mut self.layers).into_iter().zip(sets) {
+            if let Some(inner) = program.as_ref().and_then(|it| it.strip_prefix("/").ok()) {
+                set.make_executable(inner);
+            }
+            self.plan.trees.push(PlannedTree {
+                path: layer.path,
+                root: layer.root,
+                set,
+                title: layer.title,
+            });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,153 @@
+//! The rules that a user has set for one cluster with `zg allow`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::fs::{self, DirBuilder};
+use std::io::ErrorKind;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use client::Cluster;
+use client::known_clusters::KnownClusters;
+use client::report::Failure;
+use wire::job::as_path;
+
+/// What happens to a file of a view when a program uses it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Rule {
+    Send,
+    Ask,
+    Hide,
+    /// The path is the worker's own.
+    Shared,
+}
+
+impl Rule {
+    const ALL: [Self; 4] = [Self::Send, Self::Ask, Self::Hide, Self::Shared];
+
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Send => "send",
+            Self::Ask => "ask",
+            Self::Hide => "hide",
+            Self::Shared => "shared",
+        }
+    }
+}
+
+impl fmt::Display for Rule {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        to.write_str(self.word())
+    }
+}
+
+/// The default rules, with paths relative to the home.
+pub fn shipped_rules() -> Vec<(Rule, &'static Path)> {
+    parse(include_bytes!("shipped.txt")).expect("a test reads the list")
+}
+
+/// Parses lines of a rule, a space and a path. Fails with the number of a wrong line.
+fn parse(text: &[u8]) -> Result<Vec<(Rule, &Path)>, usize> {
+    let mut rules = Vec::new();
+    for (line, number) in text.split(|byte| *byte == b'\n').zip(1_usize..) {
+        if line.is_empty() || line.starts_with(b"#") {
+            continue;
+        }
+
+        let split = Rule::ALL.into_iter().find_map(|rule| {
+            let path = line.strip_prefix(rule.word().as_bytes())?;
+            Some((rule, as_path(path.strip_prefix(b" ")?)))
+        });
+        rules.push(split.ok_or(number)?);
+    }
+    Ok(rules)
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct UserRules {
+    /// By real path.
+    pub paths: BTreeMap<PathBuf, Rule>,
+    /// `None` if the user has no home.
+    file: Option<PathBuf>,
+}
+
+impl UserRules {
+    /// The rules belong to this computer's key for the cluster, because a cluster's name and
+    /// directory can come to stand for another one.
+    pub fn of_cluster(directory: &Path) -> Result<Self, Failure> {
+        let key = wire::hex(&Cluster::load(directory)?.certificate.public.0[..16]);
+        let Some(known) = KnownClusters::of_user() else {
+            return Ok(Self::default());
+        };
+        let file = known.directory().join("rules").join(key);
+
+        let text = match fs::read(&file) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            // A home that this user cannot enter has no rules of hers.
+            Err(_) if !file.exists() => Vec::new(),
+            text => text.map_err(|error| Failure::io(&file, &error))?,
+        };
+        let rules = parse(&text).map_err(|line| {
+            Failure::usage(format!("{}:{line} is not a rule", file.display()))
+                .hint("Write send, ask, hide or shared, and an absolute path")
+        })?;
+
+        let paths = rules.iter().map(|(rule, path)| (path.into(), *rule));
+        Ok(Self {
+            paths: paths.collect(),
+            file: Some(file),
+        })
+    }
+
+    pub fn save(&self) -> Result<(), Failure> {
+        let no_home = || Failure::usage("rules are kept in your home, but HOME is not set");
+        let file = self.file.as_ref().ok_or_else(no_home)?;
+
+        let mut text = b"# What leaves this computer. See: zg allow --help\n".to_vec();
+        for (path, rule) in &self.paths {
+            let path = path.as_os_str().as_bytes();
+            if path.contains(&b'\n') {
+                return Err(Failure::usage("the path of a rule cannot have a newline"));
+            }
+            text.extend([rule.word().as_bytes(), b" ", path, b"\n"].concat());
+        }
+
+        let directory = file.parent().expect("it is in a directory");
+        let made = DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory);
+        made.and_then(|()| node::disk::replace_file(file, &text, 0o600))
+            .map_err(|error| Failure::unwritable(file, &error))
+    }
+
+    pub(super) fn shared_paths(&self) -> impl Iterator<Item = &Path> {
+        let shared = self.paths.iter().filter(|(_, rule)| **rule == Rule::Shared);
+        shared.map(|(path, _)| path.as_path())
+    }
+
+    pub(crate) fn is_shared(&self, path: &Path) -> bool {
+        self.shared_paths().any(|shared| path.starts_with(shared))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shipped_rules_name_paths_in_the_home() {
+        for (rule, path) in shipped_rules() {
+            assert!(matches!(rule, Rule::Send | Rule::Hide), "{path:?}");
+            assert!(crate::local::inner_path(path).is_some(), "{path:?}");
+        }
+    }
+
+    #[test]
+    fn a_wrong_line_is_named() {
+        let rules = parse(b"# text\n\nhide /a b\n");
+        assert_eq!(rules, Ok(vec![(Rule::Hide, Path::new("/a b"))]));
+        assert_eq!(parse(b"send /a\nsendd /b\n"), Err(2));
+    }
+}

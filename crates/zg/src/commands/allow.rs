@@ -1,0 +1,114 @@
+//! `zg allow`: the rules for what leaves this computer.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use client::escape::{printable, quoted};
+use client::report::Failure;
+use serde_json::json;
+use submit::view::{Rule, UserRules, shipped_rules};
+use terminal::context::{CommandResult, Context};
+use terminal::output::Output;
+use wire::job::{can_be_covered, without_dots};
+
+use crate::ui::questions;
+
+const EXAMPLES: &str = "\
+Examples:
+  zg allow ~/data
+  zg allow --hide ~/Documents
+  zg allow --shared /scratch
+  zg allow --remove ~/data";
+
+/// Allow jobs to read a path of this computer, or list the rules
+///
+/// A chunk sees your project and your home. The project and software are sent when it reads them.
+/// For the rest you are asked, and known credentials are hidden. A rule changes that for one file or
+/// directory, on this cluster. Files that look private, such as .env, need a rule of their own.
+#[derive(Args)]
+#[command(after_help = EXAMPLES)]
+pub struct AllowCommand {
+    /// Files or directories; without any, list the rules
+    paths: Vec<PathBuf>,
+    /// Ask before anything in them is sent
+    #[arg(long, group = "rule", requires = "paths")]
+    ask: bool,
+    /// Tell programs that they do not exist
+    #[arg(long, group = "rule", requires = "paths")]
+    hide: bool,
+    /// Let chunks read and write the workers' own, on a shared file system; as with --cwd, the
+    /// workers must allow that
+    #[arg(long, group = "rule", requires = "paths")]
+    shared: bool,
+    /// Remove their rules
+    #[arg(long, group = "rule", requires = "paths")]
+    remove: bool,
+    /// List the default rules too
+    #[arg(long, conflicts_with = "paths")]
+    all: bool,
+}
+
+impl AllowCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = context.connect()?;
+        let mut rules = UserRules::of_cluster(&connection.cluster().dir)?;
+        if self.paths.is_empty() {
+            print_rules(&context.output, &rules, self.all);
+            return Ok(0);
+        }
+
+        for path in &self.paths {
+            self.apply(&mut rules, path)?;
+        }
+        rules.save()?;
+
+        // Jobs may be waiting for this.
+        questions::start_answering(connection.cluster(), &context.output);
+        print_rules(&context.output, &rules, false);
+        Ok(0)
+    }
+
+    fn apply(&self, rules: &mut UserRules, typed: &Path) -> Result<(), Failure> {
+        let real = typed.canonicalize();
+        if self.remove {
+            let absolute = std::path::absolute(typed).unwrap_or_default();
+            let path = real.unwrap_or_else(|_| without_dots(&absolute));
+            let missing = || Failure::usage(format!("{} has no rule", quoted(&path)));
+            let removed = rules.paths.remove(&path).map(drop);
+            return removed.ok_or_else(|| missing().hint("See: zg allow"));
+        }
+
+        let real = real.map_err(|error| Failure::unreadable(typed, &error))?;
+        if self.shared && !(real.is_dir() && can_be_covered(&real)) {
+            let message = format!("{} cannot be shared", quoted(&real));
+            return Err(Failure::usage(message).hint("Name a directory outside the system"));
+        }
+
+        let rule = match self {
+            Self { ask: true, .. } => Rule::Ask,
+            Self { hide: true, .. } => Rule::Hide,
+            Self { shared: true, .. } => Rule::Shared,
+            _ => Rule::Send,
+        };
+        rules.paths.insert(real, rule);
+        Ok(())
+    }
+}
+
+fn print_rules(output: &Output, rules: &UserRules, with_defaults: bool) {
+    let own = rules.paths.iter().map(|(path, rule)| (*rule, path.clone()));
+    let defaults = shipped_rules().into_iter().filter(|_| with_defaults);
+    let defaults = defaults.map(|(rule, inner)| (rule, Path::new("~").join(inner)));
+
+    let mut values = Vec::new();
+    let mut rows = Vec::new();
+    for (rule, path) in own.chain(defaults) {
+        values.push(json!({ "rule": rule.word(), "path": path.to_string_lossy() }));
+        let path = printable(path.as_os_str().as_encoded_bytes());
+        rows.push(vec![rule.to_string(), path]);
+    }
+
+    output.value("rules", values.into(), || {
+        output.table(&["RULE", "PATH"], &rows)
+    });
+}

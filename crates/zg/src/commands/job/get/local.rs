@@ -1,0 +1,393 @@
+//! The local directory that results are written to.
+//!
+//! A directory that a get has made takes any result. In one of the user's own, a result stays within
+//! the project, keeps out of `.git`, and is no link to another place.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use client::escape::{printable, quoted};
+use client::quantity::size_text;
+use client::report::Failure;
+use client::selected::find_chunk;
+use client::{
+    ClientError, Connection, Destination, Fetched, ResultDirectories, ResultEntry, SentFiles,
+    ZG_IGNORE, directory_of,
+};
+use content::DirectoryHandle;
+use serde_json::json;
+use submit::local::umask;
+use submit::project::listed;
+use terminal::output::Output;
+use wire::job::{as_path, without_dots};
+use wire::record::JobRecord;
+use wire::view::{DELETED_RESULTS, JobView, OUTSIDE_RESULTS};
+use wire::{EntryKind, JobId};
+
+use super::GetOptions;
+
+/// Its directory is created with the first result.
+pub(super) struct LocalResults {
+    path: PathBuf,
+    /// The number of the job or graph.
+    number: u64,
+    /// False if the name comes from the job, so that it must not lead through a link.
+    is_chosen: bool,
+    is_forced: bool,
+    /// True if the job is the user's. Only then are its paths those of this computer.
+    is_own: bool,
+    /// The permission bits that no result gets.
+    masked: u32,
+    /// The job whose results are being written, and what it saw, if that is needed and still there.
+    sent: Option<(JobId, Option<Arc<SentFiles>>)>,
+    known: Option<Destination>,
+    /// The same for the top of the project, if the directory lies below that.
+    known_above: Option<Destination>,
+    made: ResultDirectories,
+    pub fetched: Fetched,
+    /// The results that were not written, and the files that chunks have deleted.
+    elsewhere: BTreeSet<PathBuf>,
+    deleted: BTreeSet<PathBuf>,
+    /// The directories to which replaced files may have been moved.
+    replaced: BTreeSet<PathBuf>,
+}
+
+/// A page of results, by where they go.
+#[derive(Default)]
+struct SortedResults {
+    /// To a directory that a get makes or has made.
+    refreshed: Vec<ResultEntry>,
+    /// To the user's own directory.
+    own: Vec<ResultEntry>,
+    /// To other parts of the project, with paths relative to that.
+    above: Vec<ResultEntry>,
+}
+
+impl LocalResults {
+    pub(super) fn new(
+        connection: &mut Connection,
+        found: &JobRecord,
+        directory: Option<PathBuf>,
+        options: GetOptions,
+    ) -> Result<Self, Failure> {
+        let is_own = found.owner == connection.own_account()?;
+        Ok(Self {
+            is_chosen: directory.is_some(),
+            path: match directory {
+                Some(directory) => directory,
+                // Another account must not decide which directory of this person is written to.
+                None if !is_own => format!("job-{}", found.number).into(),
+                None => OsStr::from_bytes(&directory_of(found)).into(),
+            },
+            number: found.number,
+            is_forced: options.force,
+            is_own,
+            // Another account must not decide who may use this person's files either.
+            masked: if is_own { 0 } else { umask() },
+            sent: None,
+            known: None,
+            known_above: None,
+            made: ResultDirectories::open(),
+            fetched: Fetched::default(),
+            elsewhere: BTreeSet::new(),
+            deleted: BTreeSet::new(),
+            replaced: BTreeSet::new(),
+        })
+    }
+
+    /// True if a directory does not exist yet, or a get has made it.
+    fn is_made(&self, path: &Path) -> bool {
+        let found = path
+            .canonicalize()
+            .and_then(|real| Ok((real.metadata()?, real)));
+        found.map_or(true, |(found, real)| self.made.contains(&real, &found))
+    }
+
+    /// Refuses to put results from the workers of other accounts among the user's files.
+    pub(super) fn check_source(
+        &self,
+        connection: &mut Connection,
+        job: &JobRecord,
+    ) -> Result<(), Failure> {
+        let is_empty = self.path.read_dir().is_ok_and(|mut it| it.next().is_none());
+        if job.ran_on_own_workers || is_empty || self.is_made(&self.path) {
+            return Ok(());
+        }
+
+        let nodes = connection.nodes()?;
+        let foreign = find_chunk(connection, job, |chunk| {
+            let worker = chunk.node.filter(|_| chunk.result.is_some())?;
+            let known = nodes.iter().find(|node| node.node == worker);
+            let is_trusted = known.is_some_and(|it| it.account.is_none_or(|it| it == job.owner));
+            (!is_trusted).then(|| known.map_or(worker.to_string(), |node| node.full_name()))
+        })?;
+
+        let Some(worker) = foreign else {
+            return Ok(());
+        };
+        let number = self.number;
+        Err(Failure::usage(format!(
+            "job {} has results from {worker}, which may be another account's worker, so they go \
+             only to a new directory",
+            job.number
+        ))
+        .hint(format!("Run: zg get {number} job-{number}")))
+    }
+
+    /// Writes a page of the results of `job`.
+    pub(super) fn write(
+        &mut self,
+        connection: &mut Connection,
+        job: &JobRecord,
+        mut page: Vec<ResultEntry>,
+    ) -> Result<(), Failure> {
+        let is_new = !self.path.exists();
+        let (root, real) = self
+            .open()
+            .map_err(|it| ClientError::local(self.path.display(), it))?;
+        if is_new {
+            self.made.insert(&real);
+        }
+        if self
+            .sent
+            .as_ref()
+            .is_none_or(|(known, _)| *known != job.job)
+        {
+            // If its files are gone, all local ones count as the user's own.
+            let sent = (!is_new).then(|| connection.answered_files(job));
+            let sent = sent.transpose()?.flatten();
+            self.sent = Some((job.job, sent.map(Arc::new)));
+        }
+        let sent = self.sent.as_ref().and_then(|(_, sent)| sent.clone());
+
+        for result in &mut page {
+            result.entry.mode &= !self.masked;
+        }
+        let view = sent
+            .as_ref()
+            .and_then(|sent| sent.spec.project.view.as_ref());
+        let view = view.filter(|view| self.is_own && view.directory().as_ref() == Some(&real));
+        let new = self.new_directories(&real, &page);
+        let sorted = self.sort(page, &real, view);
+
+        let known = self
+            .known
+            .get_or_insert_with(|| Destination::open(&real, self.is_forced));
+        known.job = sent.clone().map(|sent| (job.number, sent));
+        self.replaced.insert(known.replaced_directory());
+        let mut written = Ok(());
+        for (results, is_refreshed) in [(&sorted.refreshed, true), (&sorted.own, false)] {
+            known.is_refreshed = is_refreshed;
+            written = written
+                .and_then(|()| connection.fetch_results(results, &root, known, &mut self.fetched));
+        }
+        new.iter().for_each(|path| self.made.insert(path));
+        written?;
+
+        if let Some(folder) = view
+            .and_then(JobView::folder)
+            .filter(|_| !sorted.above.is_empty())
+        {
+            let root =
+                DirectoryHandle::open(folder).map_err(|error| Failure::io(folder, &error))?;
+            let known = self
+                .known_above
+                .get_or_insert_with(|| Destination::open(folder, self.is_forced));
+            known.job = sent.clone().map(|sent| (job.number, sent));
+            self.replaced.insert(known.replaced_directory());
+            connection.fetch_results(&sorted.above, &root, known, &mut self.fetched)?;
+        }
+        Ok(())
+    }
+
+    /// Opens the directory, which it creates if that is needed. Also returns its real path.
+    fn open(&self) -> std::io::Result<(DirectoryHandle, PathBuf)> {
+        let root = if self.is_chosen {
+            std::fs::create_dir_all(&self.path)?;
+            DirectoryHandle::open(&self.path)?
+        } else {
+            let here = DirectoryHandle::open(Path::new("."))?;
+            here.entry(self.path.as_os_str().as_bytes())?
+                .create_directory()?
+        };
+        Ok((root, self.path.canonicalize()?))
+    }
+
+    /// The directories of chunks, and of a graph's jobs, that these results will create.
+    fn new_directories(&self, real: &Path, page: &[ResultEntry]) -> BTreeSet<PathBuf> {
+        let tops: BTreeSet<&OsStr> = page.iter().filter_map(own_directory).collect();
+        let paths = tops.into_iter().map(|name| real.join(name));
+        paths.filter(|path| !path.exists()).collect()
+    }
+
+    /// `view` is set if the job ran in the directory `real`.
+    fn sort(
+        &mut self,
+        page: Vec<ResultEntry>,
+        real: &Path,
+        view: Option<&JobView>,
+    ) -> SortedResults {
+        let is_root_made = view.is_none() && self.is_made(real);
+        let project = view.and_then(JobView::folder).unwrap_or(real);
+        let mut last_top: Option<(PathBuf, bool)> = None;
+
+        let mut sorted = SortedResults::default();
+        for result in page {
+            let name = as_path(&result.entry.name);
+            let is_directory = result.entry.kind == EntryKind::Directory;
+            if let Ok(path) = name.strip_prefix(as_path(DELETED_RESULTS)) {
+                self.deleted
+                    .extend((!is_directory).then(|| Path::new("/").join(path)));
+                continue;
+            }
+            if is_directory && name == Path::new(".zg") {
+                continue;
+            }
+
+            if let Some(top) = own_directory(&result).map(|top| real.join(top))
+                && last_top.as_ref().is_none_or(|(last, _)| *last != top)
+            {
+                last_top = Some((top.clone(), self.is_made(&top)));
+            }
+            let has_own = own_directory(&result).is_some();
+            if is_root_made || has_own && last_top.as_ref().is_some_and(|(_, is_made)| *is_made) {
+                sorted.refreshed.push(result);
+                continue;
+            }
+
+            let outside = name.strip_prefix(as_path(OUTSIDE_RESULTS)).ok();
+            let path = match outside.filter(|_| !has_own) {
+                Some(path) => Path::new("/").join(path),
+                None => real.join(as_path(&result.path)),
+            };
+            let is_above = outside.is_some() && !has_own;
+            let inner = path
+                .strip_prefix(project)
+                .ok()
+                .filter(|_| !is_above || view.is_some());
+            match inner.filter(|inner| is_harmless(&result, inner, project)) {
+                Some(inner) if is_above => sorted.above.push(ResultEntry {
+                    path: inner.as_os_str().as_bytes().to_vec(),
+                    ..result
+                }),
+                Some(_) => sorted.own.push(result),
+                None if is_directory => {}
+                None => drop(self.elsewhere.insert(path)),
+            }
+        }
+        sorted
+    }
+
+    /// Counts the conflicts as failures, except those in a cache.
+    pub(super) fn count_conflicts(&mut self) {
+        for (path, why) in std::mem::take(&mut self.fetched.conflicts) {
+            let above = as_path(&path).ancestors().skip(1);
+            let mut above = above.filter(|directory| *directory != Path::new(""));
+            if !above.any(|it| self.path.join(it).join("CACHEDIR.TAG").exists()) {
+                self.fetched.failed.push(why);
+            }
+        }
+    }
+
+    /// Prints where the results are and their size, and what was not done.
+    pub(super) fn print(&self, output: &Output, options: GetOptions) {
+        self.print_notes(output);
+
+        let fetched = &self.fetched;
+        let texts = |paths: &BTreeSet<PathBuf>| -> Vec<String> {
+            paths.iter().map(|it| it.to_string_lossy().into()).collect()
+        };
+        let mut value = json!({
+            "path": self.path.to_string_lossy(),
+            "files": fetched.files,
+            "length": fetched.bytes,
+            "failed": fetched.failed,
+        });
+        for (name, paths) in [("elsewhere", &self.elsewhere), ("deleted", &self.deleted)] {
+            if !paths.is_empty() {
+                value[name] = texts(paths).into();
+            }
+        }
+
+        let files = if fetched.files == 1 { "file" } else { "files" };
+        let size = size_text(fetched.bytes);
+        let text = format!("{} ({} {files}, {size})", quoted(&self.path), fetched.files);
+        if options.is_after_output && !output.is_json() {
+            output.note(&format!("zg: results: {text}"))
+        } else {
+            output.value("results", value, || text)
+        }
+    }
+
+    fn print_notes(&self, output: &Output) {
+        let here = std::env::current_dir().unwrap_or_default();
+        let shown = |path: &PathBuf| {
+            printable(
+                path.strip_prefix(&here)
+                    .unwrap_or(path)
+                    .as_os_str()
+                    .as_bytes(),
+            )
+        };
+
+        let number = self.number;
+        if !self.elsewhere.is_empty() {
+            output.note(&format!(
+                "zg: job {number} also wrote {}, which a get does not put among your files. To fetch \
+                 all: zg get {number} job-{number}",
+                listed(self.elsewhere.iter().map(shown))
+            ));
+        }
+        if !self.deleted.is_empty() {
+            let names = listed(self.deleted.iter().map(shown));
+            output.note(&format!(
+                "zg: job {number} deleted {names}; a get deletes nothing"
+            ));
+        }
+        for directory in self.replaced.iter().filter(|it| it.exists()) {
+            output.note(&format!(
+                "zg: the replaced files are in {}",
+                shown(directory)
+            ));
+        }
+    }
+}
+
+impl Drop for LocalResults {
+    fn drop(&mut self) {
+        self.made.save();
+    }
+}
+
+/// The name of the directory that a result has for its chunk, or for its job in a graph.
+fn own_directory(result: &ResultEntry) -> Option<&OsStr> {
+    let top = as_path(&result.path).iter().next();
+    top.filter(|_| result.path != result.entry.name)
+}
+
+/// True if a result may be written to the path `inner` of the project.
+fn is_harmless(result: &ResultEntry, inner: &Path, project: &Path) -> bool {
+    // These decide what runs here, and what leaves this computer.
+    let is_kept = |name: &OsStr| {
+        [".git", ZG_IGNORE]
+            .iter()
+            .any(|it| name.eq_ignore_ascii_case(it))
+    };
+    if inner == Path::new("") || inner.iter().any(is_kept) {
+        return false;
+    }
+    if result.entry.kind != EntryKind::Symlink {
+        return true;
+    }
+
+    // After a name, which may be a link, `..` could lead anywhere.
+    let target = as_path(&result.entry.target);
+    let components = target.components();
+    let mut after_name = components.skip_while(|it| !matches!(it, Component::Normal(_)));
+    let directory = project.join(inner.parent().unwrap_or(inner));
+    !after_name.any(|it| it == Component::ParentDir)
+        && without_dots(&directory.join(target)).starts_with(project)
+}

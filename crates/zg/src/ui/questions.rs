@@ -1,0 +1,218 @@
+//! The questions of workers about this computer's files: starts the process that answers them, and
+//! asks the user for her consent while she waits for a job.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, IsTerminal, Write};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::Duration;
+
+use client::escape::{printable, quoted};
+use client::known_clusters::KnownClusters;
+use client::quantity::size_text;
+use client::report::Failure;
+use client::request::Text;
+use client::{Cluster, JobDraft};
+use submit::view::{
+    ANSWERED_SIZE_MAX, Decisions, Rule, UserRules, Wait, WaitCause, agent, computer_id,
+};
+use terminal::output::{Output, eprint};
+use wire::JobId;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// After so many polls, the answering process is started again if it has ended.
+const POLLS_PER_CHECK: u32 = 20;
+
+/// What happens to a question that needs consent if there is no terminal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum WithoutTerminal {
+    Deny,
+    Wait,
+}
+
+/// Starts the answering process if one of these jobs has a view, and returns true if so.
+pub fn start_for(cluster: &Cluster, output: &Output, drafts: &[JobDraft]) -> bool {
+    let has_view = drafts.iter().any(|draft| draft.spec.project.view.is_some());
+    if has_view {
+        start_answering(cluster, output);
+    }
+    has_view
+}
+
+pub fn start_answering(cluster: &Cluster, output: &Output) {
+    if !agent::wake(cluster, true)
+        && let Err(error) = spawn_agent(cluster)
+    {
+        output.note(&format!(
+            "zg: cannot start the process that sends the files which chunks ask for: {error}"
+        ));
+    }
+}
+
+fn spawn_agent(cluster: &Cluster) -> io::Result<()> {
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("zg").arg("--cluster");
+    command.arg(std::path::absolute(&cluster.dir)?);
+    command.args(["answer", "--foreground"]).current_dir("/");
+    command.stdin(Stdio::null());
+    command.stdout(Stdio::null()).stderr(Stdio::null());
+
+    // It outlives the terminal, and must not keep the caller's pipes and locks.
+    let detach = || {
+        // SAFETY: these system calls take no pointers.
+        unsafe {
+            libc::setsid();
+            libc::syscall(
+                libc::SYS_close_range,
+                3,
+                u32::MAX,
+                libc::CLOSE_RANGE_CLOEXEC,
+            );
+        }
+        Ok(())
+    };
+    // SAFETY: `detach` makes only system calls, which is allowed between fork and exec.
+    unsafe { command.pre_exec(detach) };
+
+    let mut child = command.spawn()?;
+    thread::spawn(move || child.wait());
+    Ok(())
+}
+
+/// Handles the questions of these jobs that need the user, for the rest of this process.
+pub fn attend(cluster: &Cluster, jobs: Vec<JobId>, otherwise: WithoutTerminal) {
+    let cluster = cluster.clone();
+    let computer = computer_id(&cluster);
+
+    thread::spawn(move || {
+        let mut handled = BTreeSet::new();
+        for count in 1_u32.. {
+            thread::sleep(POLL_INTERVAL);
+            if count % POLLS_PER_CHECK == 0 && !agent::wake(&cluster, false) {
+                let _ = spawn_agent(&cluster);
+            }
+
+            for wait in Wait::load_all(computer) {
+                let job = wait.job.parse().ok().filter(|job| jobs.contains(job));
+                let key = match &wait.cause {
+                    WaitCause::Consent { subject, .. } => subject.clone(),
+                    WaitCause::Failure(why) => why.into(),
+                };
+                if let Some(job) = job.filter(|job| handled.insert((*job, key)))
+                    && let Err(failure) = handle(&cluster, job, &wait, otherwise)
+                {
+                    eprint(&failure.text(false));
+                }
+            }
+        }
+    });
+}
+
+fn handle(
+    cluster: &Cluster,
+    job: JobId,
+    wait: &Wait,
+    otherwise: WithoutTerminal,
+) -> Result<(), Failure> {
+    let number = wait.number;
+    let (file, subject, is_over_limit) = match &wait.cause {
+        WaitCause::Consent {
+            file,
+            subject,
+            is_over_limit,
+        } => (file, subject, *is_over_limit),
+        WaitCause::Failure(why) => {
+            let why = printable(why.as_bytes());
+            eprint(&format!(
+                "zg: job {number} waits for files that cannot be sent: {why}\n"
+            ));
+            return Ok(());
+        }
+    };
+
+    let amount = size_text(ANSWERED_SIZE_MAX);
+    let reason = match is_over_limit {
+        true => format!("job {number} has read {amount}, and reads {}", shown(file)),
+        false => format!("job {number} reads {}", shown(file)),
+    };
+
+    let mut decisions = Decisions::load(job);
+    let question = format!(
+        "{reason}. Send {} to cluster {}?",
+        shown(subject),
+        name_of(cluster)
+    );
+    match open_terminal().map(|terminal| ask(terminal, &question)) {
+        Some(Consent::Always) => {
+            let mut rules = UserRules::of_cluster(&cluster.dir)?;
+            rules.paths.insert(subject.as_path().to_owned(), Rule::Send);
+            return rules.save();
+        }
+        Some(Consent::ThisJob) => decisions.sent.push(subject.clone()),
+        None if otherwise == WithoutTerminal::Wait => {
+            let command = format!("zg allow {}", quoted(subject.as_path()));
+            eprint(&format!(
+                "zg: {reason}, and waits until you run: {command}\n"
+            ));
+            return Ok(());
+        }
+        Some(Consent::No) | None => decisions.denied.push(subject.clone()),
+    }
+    decisions.save(job)
+}
+
+enum Consent {
+    Always,
+    ThisJob,
+    No,
+}
+
+/// `None` unless a person sees this process's messages, and can reply.
+fn open_terminal() -> Option<File> {
+    let terminal = File::options()
+        .read(true)
+        .write(true)
+        .open("/dev/tty")
+        .ok()?;
+    let is_foreground = rustix::termios::tcgetpgrp(&terminal) == Ok(rustix::process::getpgrp());
+    (is_foreground && io::stderr().is_terminal()).then_some(terminal)
+}
+
+fn ask(mut terminal: File, question: &str) -> Consent {
+    // What was typed before the question is no reply to it.
+    let _ = rustix::termios::tcflush(&terminal, rustix::termios::QueueSelector::IFlush);
+
+    loop {
+        let mut reply = String::new();
+        let read = writeln!(terminal, "\r\x1b[K{question} [always, this job, no]")
+            .and_then(|()| BufReader::new(&terminal).read_line(&mut reply));
+        match reply.trim().to_lowercase().as_str() {
+            _ if read.unwrap_or(0) == 0 => return Consent::No,
+            "a" | "always" => return Consent::Always,
+            "t" | "this" | "this job" => return Consent::ThisJob,
+            "n" | "no" => return Consent::No,
+            _ => {}
+        }
+    }
+}
+
+/// A path with `~` for the home.
+fn shown(path: &Text) -> String {
+    let home = std::env::home_dir().and_then(|home| home.canonicalize().ok());
+    let inner = home.and_then(|home| path.as_path().strip_prefix(home).ok());
+    let short = inner.map(|inner| Text::from(Path::new("~").join(inner)));
+    printable(&short.as_ref().unwrap_or(path).0)
+}
+
+/// The name by which the user knows a cluster, or else its directory.
+fn name_of(cluster: &Cluster) -> String {
+    let real = cluster.dir.canonicalize().ok();
+    let name = KnownClusters::of_user().and_then(|known| {
+        let mut names = known.names().into_iter();
+        names.find(|name| known.find(name).and_then(|it| it.canonicalize().ok()) == real)
+    });
+    name.unwrap_or_else(|| cluster.dir.display().to_string())
+}

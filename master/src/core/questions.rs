@@ -1,0 +1,134 @@
+//! The leader's part in the questions about views: it adds those of workers to the log, tells
+//! workers and users' computers of each other, and ends the longest waits.
+
+use std::collections::BTreeMap;
+
+use wire::query::{AskView, ListAsking};
+use wire::view::{ALL_FILES, AskingJobs, OpenQuestion, QUESTIONS_MAX, ViewNews, is_view_path};
+use wire::{AccountId, Duration, ErrorCode, Hash, Instant, Kind, WallTime};
+
+use super::Core;
+use super::backlog::RequestKey;
+use super::entry::{NewQuestions, give_up_questions_frame};
+use super::event::ErrorReply;
+use super::state::access::owns;
+use super::state::{AcceptedJob, Caller};
+
+/// Chunks that are held for so long fail.
+const HOLD_MAX: Duration = Duration::from_secs(3 * 86_400);
+/// Interval at which the leader looks for such chunks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum number of jobs in an answer to `ListAsking`.
+const ASKING_MAX: usize = 10_000;
+
+/// What the leader knows about the computers that answer.
+#[derive(Debug, Default)]
+pub(super) struct AnsweringComputers {
+    /// When each has last reported that it uploads.
+    uploaded_at: BTreeMap<(AccountId, Hash), Instant>,
+    checked_at: Option<Instant>,
+}
+
+fn computer_of(job: &AcceptedJob) -> Option<(AccountId, Hash)> {
+    Some((job.owner, job.settings.view.as_ref()?.computer))
+}
+
+impl Core {
+    pub(super) fn view_news(
+        &mut self,
+        by: Caller,
+        ask: &AskView,
+        now: Instant,
+        wall: WallTime,
+    ) -> Result<ViewNews, ErrorReply> {
+        let job = self.job(by, ask.job)?;
+        let serves = matches!(by, Caller::Worker(audience) if self.state.serves(audience, job));
+        if !serves && !owns(by, job) {
+            let detail = format!("only {} may see the view of job {}", job.owner, job.number);
+            return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
+        }
+        if !ask
+            .paths
+            .iter()
+            .all(|it| it == ALL_FILES || is_view_path(it))
+        {
+            let detail = "a question must be a real path";
+            return Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
+        }
+
+        let questions = &job.questions;
+        let layers = questions.answers.get(ask.known as usize..);
+        let open = questions.open.iter().map(|(path, question)| OpenQuestion {
+            path: path.clone(),
+            age_ms: wall.0.saturating_sub(question.asked_at.0) / 1_000,
+        });
+        // A new leader has had no reports yet.
+        let uploaded_at = computer_of(job).and_then(|it| self.computers.uploaded_at.get(&it));
+        let active_at = uploaded_at.copied().max(self.leading_since).unwrap_or(now);
+        let news = ViewNews {
+            layers: layers.unwrap_or_default().to_vec(),
+            has_all: questions.has_all,
+            open: open.collect(),
+            idle_ms: now.since(active_at).as_millis() as u64,
+        };
+
+        let may_ask = news.layers.is_empty() && job.is_live() && job.settings.view.is_some();
+        let new = ask.paths.iter().filter(|path| questions.is_new(path));
+        let paths: Vec<Vec<u8>> = new.take(QUESTIONS_MAX).cloned().collect();
+        if may_ask && !paths.is_empty() && !self.is_disk_full {
+            let job = ask.job;
+            let frame = NewQuestions { job, paths }.frame();
+            self.propose_own(RequestKey::Questions { job }, Kind::Query, frame);
+        }
+        Ok(news)
+    }
+
+    pub(super) fn asking_jobs(&mut self, by: Caller, list: ListAsking, now: Instant) -> AskingJobs {
+        let computer = (by.account(), list.computer);
+
+        let mut jobs = AskingJobs::default();
+        for job in self.state.jobs_live.iter().map(|id| &self.state.jobs[id]) {
+            if computer_of(job) != Some(computer) {
+                continue;
+            }
+            jobs.count += 1;
+            if !job.questions.open.is_empty() && jobs.asking.len() < ASKING_MAX {
+                jobs.asking.push(job.job);
+            }
+        }
+
+        if list.is_uploading && jobs.count > 0 {
+            self.computers.uploaded_at.insert(computer, now);
+        }
+        jobs
+    }
+
+    /// Gives up the questions of a job whose chunks have been held for too long.
+    pub(super) fn consider_questions(&mut self, now: Instant, wall: WallTime) {
+        let computers = &mut self.computers;
+        if computers
+            .checked_at
+            .is_some_and(|at| now.since(at) < CHECK_INTERVAL)
+        {
+            return;
+        }
+        computers.checked_at = Some(now);
+        computers
+            .uploaded_at
+            .retain(|_, at| now.since(*at) < HOLD_MAX);
+
+        if !self.is_ready() || self.is_disk_full {
+            return;
+        }
+        let limit = WallTime(wall.0.saturating_sub(HOLD_MAX.as_micros() as u64));
+        let mut overdue = self.state.jobs_live.clone();
+        overdue.retain(|id| {
+            let since = self.state.jobs[id].questions.held_since();
+            since.is_some_and(|since| since <= limit)
+        });
+        for job in overdue {
+            let frame = give_up_questions_frame(job);
+            self.propose_own(RequestKey::Questions { job }, Kind::Query, frame);
+        }
+    }
+}

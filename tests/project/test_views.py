@@ -1,0 +1,283 @@
+"""What a chunk sees of its user's computer, what leaves that computer, and what comes back."""
+
+import json
+import os
+import pty
+import select
+
+from lab import until
+
+COUNT = "import glob, sys\nprint(len(glob.glob(sys.argv[1].replace('@', '*'))))\n"
+COMMIT = "git add -A && git -c user.name=ann -c user.email=ann@example.org commit -qm work"
+MB = 1_000_000
+
+
+def read(path):
+    """A command that reads a file without naming it."""
+    return f"python3 -c 'import os; print(open(os.path.expanduser(\"{path[::-1]}\"[::-1])).read())'"
+
+
+def sent(ann):
+    """The bytes that the last job has got, by their place."""
+    return {place["path"]: place["length"] for place in ann.json("job info last", "job")["sent"]}
+
+
+def stop_answering(ann):
+    """Ends the process that answers, as if the computer was turned off."""
+    find = f"pgrep -u {ann.user_id} -f 'answer --[f]oreground'"
+    ann.run(f"kill -KILL $({find})")
+    until("it has ended", lambda: ann.run(find).code != 0)
+
+
+def test_variables_go_unless_they_are_secret_or_of_this_machine(ann):
+    show = "sh -c 'echo $LR,$MAX_TOKENS,$HF_TOKEN,$DB,$SSH_TTY,$https_proxy'"
+    ann.profile = (
+        "export LR=0.5 MAX_TOKENS=100 HF_TOKEN=t DB=postgres://ann:pw@db SSH_TTY=1 https_proxy=p; "
+    )
+    assert ann.notes(f"zg run -- {show}", "look secret: DB, HF_TOKEN") == "0.5,100,,,,\n"
+    ann.ok(f"zg run --env HF_TOKEN --env 'SSH_*' --env LR=1 -- {show}", "1,100,t,,1,\n")
+    ann.ok(f"zg run --env-all -- {show}", "0.5,100,t,postgres://ann:pw@db,1,p\n")
+    ann.compare("sh -c 'echo $HOME; cd; pwd'")
+
+
+def test_a_repository_is_seen_whole_from_any_of_its_directories(ann):
+    ann.write({"code/n.py": COUNT, "data/a.csv": "1\n", "results/old": "", "../other/b.csv": ""})
+    ann.ok(f"git init -q && {COMMIT} && git tag v1 && echo '*.csv' > .gitignore")
+    ann.write({"data/b.csv": "2\n"})
+
+    ann.profile = "cd code; "
+    for command in ["python3 n.py ../data/@", "python3 n.py ../../other/@", "git describe --tags"]:
+        ann.ok(f"zg run -- {command}", ann.ok(command))
+    ann.ok("zg run -- git status --short", ann.ok("git status --short"))
+    ann.ok("zg job ls last", "")
+
+    ann.ok("zg -q run --get . --shell 'cat ../data/*.csv > ../results/x; echo y > y'")
+    ann.ok("cat ../results/x y", "1\n2\ny\n")
+
+
+def test_the_home_is_asked_for_and_its_credentials_are_hidden(ann):
+    ann.write({"../data/a.csv": "1", "../.ssh/id": "key", "../R/lib": "lib", ".env": "A=1"})
+    ann.write({".zgignore": "notes\n", "notes": "mine"})
+    ann.compare(read("~/R/lib"))
+    ann.ok("zg run -- ls -A . ../data", ".:\n.env\n.zgignore\n\n../data:\na.csv\n")
+    ann.fails(f"zg run -- {read('~/.ssh/id')}", "No such file", "hidden", "/.ssh")
+    ann.fails("zg run -- cat notes", "No such file", "hidden", "/notes")
+
+    # A program that swallows the error must not finish.
+    swallows = f"sh -c \"{read('~/data/a.csv').replace(chr(34), chr(92) + chr(34))}; true\""
+    ann.fails(f"zg run -- {swallows}", "data/a.csv was not sent", f"zg allow {ann.home}/data")
+    ann.fails("zg run -- cat .env", ".env was not sent")
+
+    ann.ok("zg run -- cat ~/data/a.csv", "1")
+    ann.fails(f"zg run -- {read('~/data/a.csv')}", "zg allow")
+    ann.ok("zg allow ~/data .env")
+    ann.compare(read("~/data/a.csv"))
+    ann.compare("cat .env")
+    assert f"{ann.home}/data" in ann.ok("zg allow")
+
+    ann.ok("zg allow --remove ~/data")
+    ann.fails(f"zg run -- {read('~/data/a.csv')}", "zg allow")
+    ann.ok("zg allow --hide ~/data")
+    ann.fails("zg run -- cat ~/data/a.csv", "No such file")
+    ann.fails("zg run --input ~/data/a.csv -- true", "is hidden")
+    ann.fails("zg run --input ~/.config/ziggurat -- true", "never sent")
+
+
+def test_a_terminal_asks_for_consent(ann):
+    ann.write({"../data/a": "alpha", "../more/b": "beta"})
+
+    def reply(command, word):
+        ours, theirs = pty.openpty()
+        line = f"exec zg run -- {command}"
+        os.fchown(theirs, ann.user_id, -1)
+        process = ann.spawn(line, stdin=theirs, stdout=theirs, stderr=theirs)
+
+        screen = ""
+        while process.poll() is None or select.select([ours], [], [], 0)[0]:
+            if select.select([ours], [], [], 0.1)[0]:
+                screen += os.read(ours, 4096).decode()
+            if word and "[always, this job, no]" in screen:
+                os.write(ours, f"{word}\n".encode())
+                word = None
+        os.close(ours)
+        os.close(theirs)
+        return process.returncode, screen
+
+    code, screen = reply(read("~/data/a"), "no")
+    assert code != 0 and "reads ~/data/a. Send ~/data to cluster" in screen, screen
+
+    code, screen = reply(read("~/data/a"), "this job")
+    assert code == 0 and "alpha" in screen, screen
+    ann.fails(f"zg run -- {read('~/data/a')}", "zg allow")
+
+    code, screen = reply(read("~/more/b"), "always")
+    assert code == 0 and "beta" in screen, screen
+    ann.ok(f"zg run -- {read('~/more/b')}", "beta\n")
+
+
+def test_a_submitted_job_waits_for_consent(ann):
+    ann.write({"../data/a": "alpha"})
+    ann.ok(f"zg submit -- {read('~/data/a')}")
+    until("it waits", lambda: f"zg allow {ann.home}/data" in ann.ok("zg explain last"))
+
+    ann.ok("zg allow ~/data && zg wait last")
+    ann.ok("zg logs last", "alpha\n")
+    assert sent(ann)[f"{ann.home}/data"] == len("alpha")
+
+
+def test_a_file_that_has_changed_since_its_listing_fails_the_chunk(ann):
+    ann.write({"../a": "old", "big/b": "old"})
+    ann.ok("truncate -s 300M big/ballast; zg allow ~/a")
+    for path in ["~/a", "big/b"]:
+        ann.notes(f"zg submit --hold -- {read(path)}", "big", "must stay on")
+        ann.ok(f"echo new > {path}; zg job release last")
+        ann.fails("zg wait last")
+        assert f"{path[1:]} has changed" in ann.ok("zg logs last --stderr 2>&1 || true")
+
+
+def test_a_job_ends_with_the_submitted_code_after_its_computer_has_gone(ann):
+    program = "import os, lib, mine\nprint(lib.WORD, mine.WORD, open('data/a').read())\n"
+    ann.write({"job.py": program, "lib.py": "WORD = 'old'\n", "data/a": "1", ".gitignore": "data"})
+    site = ann.ok("python3 -m site --user-site || true").strip()
+    ann.write({f"{site}/mine/__init__.py": "WORD = 'mine'\n"})
+    ann.ok(f"git init -q && {COMMIT}")
+    line = "--shell 'python3 job.py; git log --oneline | wc -l'"
+    ann.ok(f"zg run {line}", "old mine 1\n1\n")
+
+    ann.ok(f"zg submit --hold --array 1-3 {line}")
+    stop_answering(ann)
+    ann.ok(f"echo \"WORD = 'new'\" > lib.py; echo 2 > data/a; {COMMIT}; zg job release last")
+    until("it has ended", lambda: ann.json("job info last", "job")["exit"] is not None, 50)
+    ann.ok("zg logs last", "old mine 1\n1\n" * 3)
+
+
+def test_a_file_that_changes_all_the_time_does_not_fail_the_submit(ann):
+    rewrite = "while True: open('busy', 'w').write(str(__import__('random').random()) * 50000)"
+    ann.write({"rewrite.py": rewrite})
+    writer = ann.start("writer", "python3 rewrite.py")
+    for _ in range(5):
+        ann.ok("zg run -- true")
+    writer.kill()
+
+
+def test_the_credentials_of_git_stay_here(ann):
+    ann.ok("git init -q && git remote add origin https://ann:CANARY@example.org/a.git")
+    ann.ok("git config --global http.extraHeader 'Authorization: CANARY'")
+    settings = ann.ok("zg run --shell 'git config --list; cat .git/config ~/.gitconfig'")
+    assert "url=https://example.org/a.git" in settings and "CANARY" not in settings
+
+
+def test_nothing_is_sent_of_large_data_that_is_not_read(ann):
+    ann.write({"code.py": ""} | {f"data/small/{number}": "x" * 999 for number in range(300)})
+    ann.ok(f"git init -q && echo data > .gitignore && {COMMIT}")
+    ann.ok("for n in $(seq 50); do truncate -s 1G data/$n.bin; done; truncate -s 20M top.bin")
+
+    for command in ["hostname", "find . -size +1M", "git status --short"]:
+        ann.ok(f"zg run -- {command}")
+        places = sent(ann)
+        assert f"{ann.folder}/data" not in places and sum(places.values()) < MB, places
+    script = "cat d*/s*/7 | wc -c; du -bs d*/1.bin"
+    ann.ok(f"zg run --shell '{script}'", ann.ok(script))
+
+
+def test_a_run_asks_few_questions_and_the_next_asks_none(ann, cluster):
+    ann.write({f"../R/lib/{number % 30}/{number}": "x" * 2000 for number in range(1500)})
+    line = "zg run --shell 'cat ~/R/*/*/* | wc -c'"
+
+    def log_growth():
+        before = json.loads(cluster.operator.ok("zg --json status"))["status"]["commit_index"]
+        ann.ok(line, "3000000\n")
+        return json.loads(cluster.operator.ok("zg --json status"))["status"]["commit_index"] - before
+
+    assert log_growth() < 60
+    ann.ok(f"zg submit --hold {line.removeprefix('zg run')}")
+    stop_answering(ann)
+    ann.ok("zg job release last")
+    until("it has ended", lambda: ann.json("job info last", "job")["exit"] == 0, 50)
+
+
+def test_what_a_chunk_writes_anywhere_is_kept(ann):
+    ann.write({"inbox/a": "a\n", "../.cache/x": ""})
+    ann.ok("git init -q")
+    script = (
+        "echo m > ~/model.pt; echo c > ~/.cache/new; echo h > .git/hooks/post-commit; "
+        "ln -s ~/.ssh keys; mkdir done; mv inbox/a done/"
+    )
+    words = [f"{ann.home}/model.pt", ".git/hooks/post-commit", "keys", "deleted inbox/a"]
+    ann.notes(f"zg run --get . --shell '{script}'", *words, "zg get")
+    ann.ok("cat inbox/a done/a; ! ls ~/model.pt .git/hooks/post-commit && test ! -L keys", "a\na\n")
+
+    ann.ok("zg -q get last all")
+    ann.ok(f"cat all/.zg/root{ann.home}/model.pt; find all -name new", ann.ok("echo m"))
+
+
+def test_a_get_replaces_only_what_the_job_saw(ann):
+    ann.write({".gitignore": "runs\n*.csv\n", "rows.csv": ""})
+    run = "mkdir -p runs; echo x > runs/$(($(ls runs | wc -l) + 1)); echo row >> rows.csv"
+    for _ in range(3):
+        ann.ok(f"zg run --get . --shell '{run}'")
+    ann.ok("ls runs; wc -l < rows.csv", "1\n2\n3\n3\n")
+
+    for name in ["one", "two"]:
+        ann.ok(f"zg submit --wait --name {name} --shell 'echo {name} | tee {name} >> rows.csv'")
+    ann.ok("zg get one .")
+    ann.fails("zg get two .", "rows.csv: cannot write")
+    ann.ok("tail -1 rows.csv; cat two", "one\ntwo\n")
+
+    # The job has seen only the size and the time of this file.
+    ann.ok("mkdir big; echo precious > big/a; truncate -s 300M big/ballast")
+    ann.notes("zg run --get . --shell 'cd b*; echo new > b; mv b a'", ".zg/replaced")
+    ann.ok("cat big/a .zg/replaced/*/big/a", "new\nprecious\n")
+
+
+def test_a_conflict_concerns_one_file_and_none_in_a_cache(ann):
+    cache = "mkdir -p c; touch c/CACHEDIR.TAG; echo {x} > c/last; echo {x} > {x}.xml"
+    ann.ok(f"zg run --param x=a,b --get . --merge --shell '{cache}'; cat a.xml b.xml")
+    ann.fails("zg run --param x=d,e --get . --merge --shell 'echo {x} | tee {x} > same'", "merge")
+    ann.ok("cat a.xml b.xml d e; test ! -e same", "a\nb\nd\ne\n")
+
+
+def test_an_input_elsewhere_keeps_its_path_or_gets_the_one_that_is_named(ann):
+    ann.write({"n.py": COUNT, "d/old": ""})
+    ann.ok("mkdir -p /var/tmp/$USER.ref/d; echo r > /var/tmp/$USER.ref/d/a; ln -sfn /var/tmp/$USER.ref/d l")
+    outside = ann.ok("echo /var/tmp/$USER.ref/d").strip()
+
+    ann.ok("zg run -- python3 n.py l/@", "1\n")
+    ann.fails("zg run -- cat l/a", "zg allow")
+    ann.ok(f"zg run --input {outside} --shell 'cat l/* {outside}/*; ls d'", "r\nr\nold\n")
+    ann.ok(f"zg run --input {outside}:d --input {outside}/a:new/b --shell 'cat d/* new/b'", "r\nr\n")
+    ann.ok(f"zg run --no-input --input {outside} -- find . -type f", "./d/a\n")
+
+
+def test_the_cache_is_never_wrong_about_a_file_of_the_view(ann):
+    ann.write({"../data/a": "1", "ignored/b": "1", ".gitignore": "ignored", "rows/1": "", "rows/2": ""})
+    ann.write({"job.sh": "cat ~/d*/a i*/b; ls rows | wc -l; echo $ZG_CHUNK $1"})
+    ann.ok("zg allow ~/data")
+    for change in ["true", "true", "printf 2 > ~/data/a", "printf 2 > ignored/b", "touch rows/0"]:
+        ann.ok(change)
+        local = ann.ok("n=0; for f in rows/*; do ZG_CHUNK=$((n += 1)) sh job.sh $f; done")
+        ann.ok("zg run --cache --keep-order --each-file 'rows/*' -- sh job.sh {file}", local)
+
+    ann.ok("zg run --cache --each-file 'rows/*' -- sh job.sh {file}")
+    assert "3 reused" in ann.ok("zg explain last")
+
+
+def test_a_pattern_and_a_get_reveal_no_hidden_file(ann):
+    ann.write({".zgignore": "*.sec\n", "a.sec": "S", "b": "b"})
+    ann.fails("zg run --each-file '*' -- cat {file}", "a.sec is hidden")
+    ann.fails("zg run --input '*' -- true", "a.sec is hidden")
+    ann.fails("zg run --no-input --input '*' -- true", "a.sec is hidden")
+    ann.ok("zg run --input a.sec -- cat a.sec", "S")
+
+    ann.notes("zg run --get . --shell ': > .zgignore'", "also wrote .zgignore")
+    ann.ok("zg run -- ls", "b\n")
+
+
+def test_the_files_beside_a_venv_are_no_part_of_it(ann):
+    ann.write({"../other/data": "mine", "../R/study/.env": "A=1"})
+    ann.ok("python3 -m venv --without-pip exp; python3 -m venv --without-pip ../other")
+    ann.fails(f"zg run -- {read('~/other/data')}", "was not sent")
+    ann.fails(f"zg run -- {read('~/R/study/.env')}", "was not sent")
+
+    ann.ok("zg -q run --get . --shell 'echo 1 | tee exp/result exp/lib/installed > exp/.lock'")
+    ann.ok("cat exp/result; test ! -e exp/lib/installed -a ! -e exp/.lock", "1\n")

@@ -1,0 +1,303 @@
+//! The view of a job: the files of its user's computer, as its chunks see them.
+//!
+//! The view is a list of layers (`crate::tree`), whose root is `/`. The first ones are inputs of the
+//! job. If a program uses an entry that no layer has stored, its worker asks the masters, and the
+//! user's computer answers with a further layer. See `doc/decisions/0032-views.md`.
+
+use std::path::{Path, PathBuf};
+
+use crate::job::{MOUNTS_MAX, as_path, can_be_covered, is_plain_absolute, shell_word};
+use crate::{FileId, Hash, JobId, WallTime, bytes_text};
+
+/// The directory of the inputs that are layers. They count in the order of the inputs.
+pub const LAYERS_PATH: &[u8] = b".zg/view/";
+/// The name of the layer with the files of the table's rows.
+pub const ROWS_LAYER_PATH: &[u8] = b".zg/view/rows";
+/// A result outside the working directory has this name, followed by its absolute path.
+pub const OUTSIDE_RESULTS: &[u8] = b".zg/root";
+/// An empty result with this name, followed by an absolute path, stands for a deleted file.
+pub const DELETED_RESULTS: &[u8] = b".zg/deleted";
+/// In place of a path, a worker that cannot mount asks for this: all that `zg submit` stores.
+pub const ALL_FILES: &[u8] = b"";
+/// Maximum number of a job's open questions. Further ones are asked again later.
+pub const QUESTIONS_MAX: usize = 1_000;
+/// Maximum number of a job's answers.
+pub const ANSWERS_MAX: usize = 65_536;
+
+/// Names of files that usually hold secrets. `*` stands for any text, at one end.
+#[rustfmt::skip]
+const PRIVATE_NAMES: &[&str] = &[
+    ".env", ".env.*", "*.env", ".envrc", ".netrc", ".npmrc", ".pypirc", ".pgpass", ".Renviron",
+    ".git-credentials", "id_rsa*", "id_dsa*", "id_ecdsa*", "id_ed25519*", "*.pem", "*.key", "*.p12",
+    "*.pfx", "*.jks", "*.keystore", "*.keytab", "*.kdbx", "*.tfstate", "token", ".token", "*.token",
+    "credentials", "credentials.json", "credentials.toml", "kaggle.json", "client_secret*",
+    "secrets.json", "secrets.toml", "secrets.yaml", "secrets.yml",
+];
+/// Endings that make such a name harmless.
+const PUBLIC_ENDINGS: [&str; 4] = [".pub", ".example", ".sample", ".template"];
+/// Directories of the home that hold those of many programs.
+const COLLECTIONS: [&str; 5] = [
+    ".cache",
+    ".config",
+    ".local",
+    ".local/share",
+    ".local/state",
+];
+
+/// Where the files of a view appear, and who can answer for them. All paths are absolute.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct JobView {
+    /// The real path of the project, or else of the current directory. It appears at `/zg/work` too.
+    /// `None` = the job runs in a directory of the worker.
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub folder: Option<Vec<u8>>,
+    /// The working directory, relative to `folder`.
+    #[bilrost(tag(2), encoding(plainbytes))]
+    pub subdirectory: Vec<u8>,
+    /// The real path of the home.
+    #[bilrost(tag(3), encoding(plainbytes))]
+    pub home: Option<Vec<u8>>,
+    /// The places at which a sandbox shows the view.
+    #[bilrost(4)]
+    pub roots: Vec<ViewRoot>,
+    /// Directories that are the worker's own, also inside a root.
+    #[bilrost(tag(5), encoding(plainbytes))]
+    pub shared: Vec<Vec<u8>>,
+    #[bilrost(6)]
+    pub copying: Copying,
+    #[bilrost(7)]
+    pub origin: ViewOrigin,
+}
+
+/// A file or directory of a view that programs see at a path.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
+pub struct ViewRoot {
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub path: Vec<u8>,
+    /// Its path in the view. It differs from `path` if the user has typed that through a link.
+    #[bilrost(tag(2), encoding(plainbytes))]
+    pub real: Vec<u8>,
+}
+
+/// What a worker that cannot mount the view has to do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Enumeration)]
+pub enum Copying {
+    /// It copies what the job's own layers have stored.
+    #[default]
+    Ready = 0,
+    /// It asks for `ALL_FILES` first.
+    AfterAsking = 1,
+    /// It cannot run the job, because parts of the project would be missing.
+    Impossible = 2,
+}
+
+/// The computer that has listed a view. It has no effect on what programs see.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct ViewOrigin {
+    /// Identifies the process that answers there.
+    #[bilrost(1)]
+    pub computer: Hash,
+    /// Its host name.
+    #[bilrost(2)]
+    pub name: String,
+    /// Identifies the record on that computer of what the command has allowed.
+    #[bilrost(3)]
+    pub grants: Hash,
+    /// By that computer's clock.
+    #[bilrost(4)]
+    pub listed_at: WallTime,
+}
+
+impl JobView {
+    pub fn folder(&self) -> Option<&Path> {
+        self.folder.as_deref().map(as_path)
+    }
+
+    pub fn home(&self) -> Option<&Path> {
+        self.home.as_deref().map(as_path)
+    }
+
+    /// The real path of the working directory.
+    pub fn directory(&self) -> Option<PathBuf> {
+        let inner = as_path(&self.subdirectory);
+        Some(self.folder()?.iter().chain(inner).collect())
+    }
+
+    /// The topmost of the real paths of the roots and the folder that contains this real path.
+    pub fn root_of(&self, path: &Path) -> Option<&Path> {
+        let roots = self.roots.iter().map(|root| as_path(&root.real));
+        roots
+            .chain(self.folder())
+            .filter(|root| path.starts_with(root))
+            .min_by_key(|root| root.as_os_str().len())
+    }
+
+    /// The path that a user would allow to let a job read this file: the directory that is its
+    /// subject, such as `~/data`, or else the file itself.
+    pub fn path_to_allow<'a>(&self, file: &'a Path) -> &'a Path {
+        let is_collection = |path: &Path| match self.home() {
+            Some(home) => {
+                home.starts_with(path) || COLLECTIONS.iter().any(|name| path == home.join(name))
+            }
+            None => false,
+        };
+        let is_subject = |path: &&Path| {
+            let has_folder = self.folder().is_some_and(|it| it.starts_with(path));
+            self.root_of(path).is_some() && !has_folder && !is_collection(path)
+        };
+
+        if looks_private(file) {
+            return file;
+        }
+        file.ancestors().filter(is_subject).last().unwrap_or(file)
+    }
+
+    /// The command that allows `path_to_allow`.
+    pub fn allow_command(&self, file: &Path) -> String {
+        let path = self.path_to_allow(file).as_os_str().as_encoded_bytes();
+        format!("zg allow {}", bytes_text(&shell_word(path, false)))
+    }
+
+    /// Returns the rule that the view breaks, if any.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let count = self.roots.len() + self.shared.len();
+        if count > MOUNTS_MAX {
+            return Err(format!(
+                "the view has {count} places, but the limit is {MOUNTS_MAX}"
+            ));
+        }
+
+        let shown = self.roots.iter().map(|root| &root.path);
+        if let Some(path) = shown
+            .chain(&self.shared)
+            .chain(&self.home)
+            .find(|path| !can_be_covered(as_path(path)))
+        {
+            return Err(format!("nothing can be mounted at '{}'", bytes_text(path)));
+        }
+
+        let real = self.roots.iter().map(|root| &root.real);
+        let is_plain = real.chain(&self.folder).all(|path| is_view_path(path))
+            && (self.subdirectory.is_empty() || crate::job::check_path(&self.subdirectory).is_ok());
+        if is_plain {
+            Ok(())
+        } else {
+            Err("a path of the view is not a real one".into())
+        }
+    }
+}
+
+/// True for an absolute path without `.`, `..` and empty names.
+pub fn is_view_path(path: &[u8]) -> bool {
+    path == b"/" || is_plain_absolute(path)
+}
+
+/// True for a result that is not in the working directory, or stands for a deleted file.
+pub fn is_outside_result(name: &[u8]) -> bool {
+    let name = as_path(name);
+    name.starts_with(as_path(OUTSIDE_RESULTS)) || name.starts_with(as_path(DELETED_RESULTS))
+}
+
+/// True if a file has a name that files with passwords or keys usually have.
+pub fn looks_private(file: &Path) -> bool {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    PRIVATE_NAMES.iter().any(|it| matches_name(it, &name))
+        && !PUBLIC_ENDINGS.iter().any(|end| name.ends_with(end))
+}
+
+/// True if a name matches a pattern, in which `*` stands for any text, at one end.
+pub fn matches_name(pattern: &str, name: &str) -> bool {
+    match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
+        (Some(end), _) => name.ends_with(end),
+        (_, Some(start)) => name.starts_with(start),
+        (None, None) => name == pattern,
+    }
+}
+
+/// The body of `answer_view`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct ViewAnswer {
+    /// A stored layer; `None` = earlier ones have all that there is to say.
+    #[bilrost(1)]
+    pub layer: Option<FileId>,
+    /// The questions that it settles.
+    #[bilrost(tag(2), encoding(plainbytes))]
+    pub paths: Vec<Vec<u8>>,
+}
+
+/// The questions and answers of a job.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct ViewNews {
+    /// The layers after those that the sender knows.
+    #[bilrost(tag(1), encoding(packed))]
+    pub layers: Vec<FileId>,
+    /// True if `ALL_FILES` was answered.
+    #[bilrost(2)]
+    pub has_all: bool,
+    #[bilrost(3)]
+    pub open: Vec<OpenQuestion>,
+    /// Time since the job's computer has last reported that it uploads.
+    #[bilrost(4)]
+    pub idle_ms: u64,
+}
+
+/// A file to store, or a directory to list.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct OpenQuestion {
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub path: Vec<u8>,
+    /// Time since it was first asked.
+    #[bilrost(2)]
+    pub age_ms: u64,
+}
+
+/// The unfinished jobs from one computer.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct AskingJobs {
+    #[bilrost(1)]
+    pub count: u64,
+    /// Those with open questions.
+    #[bilrost(tag(2), encoding(packed))]
+    pub asking: Vec<JobId>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_path_to_allow_is_the_subject_of_a_file() {
+        let root = |path: &str| ViewRoot {
+            path: path.into(),
+            real: path.into(),
+        };
+        let view = JobView {
+            folder: Some(b"/home/ann/work/p".to_vec()),
+            home: Some(b"/home/ann".to_vec()),
+            roots: vec![root("/home/ann"), root("/data/ref")],
+            ..JobView::default()
+        };
+
+        for (file, allowed) in [
+            ("/home/ann/data/raw/a.csv", "/home/ann/data"),
+            ("/home/ann/a.csv", "/home/ann/a.csv"),
+            ("/home/ann/work/q/a.csv", "/home/ann/work/q"),
+            ("/home/ann/.cache/torch/hub/w", "/home/ann/.cache/torch"),
+            ("/home/ann/.local/share/x/y", "/home/ann/.local/share/x"),
+            ("/home/ann/data/.env", "/home/ann/data/.env"),
+            ("/data/ref/g/h.fa", "/data/ref"),
+        ] {
+            assert_eq!(view.path_to_allow(Path::new(file)), Path::new(allowed));
+        }
+    }
+
+    #[test]
+    fn keys_look_private_and_their_examples_do_not() {
+        for name in ".env .env.local a/id_rsa tls.key prod.env".split(' ') {
+            assert!(looks_private(Path::new(name)), "{name}");
+        }
+        for name in ".env.example id_rsa.pub keys.py tokens.txt environment".split(' ') {
+            assert!(!looks_private(Path::new(name)), "{name}");
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Makes programs wait for the entries of a view that are not stored, and asks for them.
+//!
+//! A view has one thread while programs wait. It asks the masters again and again, so that neither
+//! a lost message nor a new leader needs any care.
+
+use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::{Arc, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use content::view::NodeContent;
+use sandbox::{Ancestry, origin_of};
+
+use super::{FileServer, Missed};
+use crate::core::Disturbance;
+use crate::lock;
+use crate::mount::inodes::MissingEntry;
+use crate::mount::kernel::Kernel;
+use crate::mount::view::{Continuation, FetchedNews, MountedView, WaitingUse};
+use crate::supply::InputError;
+
+/// The pause between two queries is this part of the shortest wait so far, within these bounds.
+const PAUSE_DIVISOR: u32 = 8;
+const PAUSE_MIN: Duration = Duration::from_millis(3);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+impl<K: Kernel> FileServer<K> {
+    /// Calls `then` once the entry has its content, or with the error for the program.
+    pub(super) fn when_answered(
+        self: &Arc<Self>,
+        inode: u64,
+        missing: MissingEntry,
+        reader: u32,
+        then: Continuation,
+    ) {
+        let MissingEntry { view, path, .. } = missing;
+        view.note_asked();
+        let waiting_use = WaitingUse {
+            inode,
+            path,
+            reader,
+            since: Instant::now(),
+            then: self.waiting.add(reader, then, |then| then(Err(libc::EIO))),
+        };
+        let Some(waiting_use) = self.settle(waiting_use, None) else {
+            return;
+        };
+
+        let mut waiting = lock(&view.waiting);
+        waiting.new.push(waiting_use);
+        view.has_new.notify_one();
+        if std::mem::replace(&mut waiting.has_thread, true) {
+            return;
+        }
+
+        let server = self.clone();
+        let asked = view.clone();
+        let started = thread::Builder::new()
+            .name("asking".into())
+            .spawn(move || server.ask_while_waiting(&asked));
+        if let Err(error) = started {
+            waiting.has_thread = false;
+            let error = InputError::temporary(error);
+            for waiting_use in waiting.new.drain(..) {
+                self.refuse(&view, &waiting_use, error.clone());
+            }
+        }
+    }
+
+    fn ask_while_waiting(&self, view: &MountedView) {
+        let mut uses: Vec<WaitingUse> = Vec::new();
+        let mut pause = Duration::ZERO;
+        loop {
+            let waiting = lock(&view.waiting);
+            let (mut waiting, _) = view
+                .has_new
+                .wait_timeout_while(waiting, pause, |waiting| waiting.new.is_empty())
+                .unwrap_or_else(PoisonError::into_inner);
+            uses.append(&mut waiting.new);
+            uses.retain(|waiting_use| !waiting_use.then.is_taken());
+            if uses.is_empty() {
+                waiting.has_thread = false;
+                return;
+            }
+            drop(waiting);
+
+            uses = self.ask_once(view, uses);
+            let shortest = uses.iter().map(|it| it.since.elapsed()).min();
+            pause = shortest.map_or(Duration::ZERO, |wait| {
+                (wait / PAUSE_DIVISOR).clamp(PAUSE_MIN, PAUSE_MAX)
+            });
+        }
+    }
+
+    /// Returns the uses that go on waiting.
+    fn ask_once(&self, view: &MountedView, mut uses: Vec<WaitingUse>) -> Vec<WaitingUse> {
+        // The last answer may have settled those that have come since.
+        uses = uses
+            .into_iter()
+            .filter_map(|it| self.settle(it, None))
+            .collect();
+        let paths: BTreeSet<&[u8]> = uses
+            .iter()
+            .map(|it| it.path.as_os_str().as_bytes())
+            .collect();
+        let paths = paths.into_iter().map(<[u8]>::to_vec).collect();
+
+        let known = self.inodes().answer_count(view);
+        let asked = known
+            .ok_or_else(|| InputError::temporary("the view is no longer mounted"))
+            .and_then(|known| view.source.ask(paths, known));
+        let fetched = match asked {
+            Ok(fetched) => fetched,
+            Err(error) => {
+                for waiting_use in &uses {
+                    self.refuse(
+                        view,
+                        waiting_use,
+                        error.clone().about(waiting_use.path.display()),
+                    );
+                }
+                return Vec::new();
+            }
+        };
+
+        if !fetched.layers.is_empty() {
+            self.inodes_mut().add_answers(view, &fetched.layers);
+        }
+        let settle = |waiting_use| self.settle(waiting_use, Some(&fetched));
+        uses.into_iter().filter_map(settle).collect()
+    }
+
+    /// Continues or fails a request, or returns it if it has to go on waiting.
+    fn settle(&self, waiting_use: WaitingUse, fetched: Option<&FetchedNews>) -> Option<WaitingUse> {
+        let missing = self.inodes().missing(waiting_use.inode);
+        let Some(MissingEntry {
+            view,
+            path,
+            content,
+        }) = missing
+        else {
+            waiting_use.then.take()?(Ok(()));
+            return None;
+        };
+
+        let error = match content {
+            NodeContent::Denied => view.denied(&path),
+            NodeContent::Changed => view.changed(&path),
+            NodeContent::Pending | NodeContent::Known(_) => {
+                if !fetched.is_some_and(|fetched| is_overdue(&view, &waiting_use, fetched)) {
+                    return Some(waiting_use);
+                }
+                view.unanswered(&path)
+            }
+        };
+        self.refuse(&view, &waiting_use, error);
+        None
+    }
+
+    /// Fails a request. The run is marked first, because its program may swallow the error.
+    fn refuse(&self, view: &MountedView, waiting_use: &WaitingUse, error: InputError) {
+        let Some(then) = waiting_use.then.take() else {
+            return;
+        };
+
+        if error.kind != Disturbance::InputMissing {
+            tracing::info!(job = %view.job, %error, "a run gets no answer");
+        }
+        let affected = match origin_of(waiting_use.reader) {
+            Ancestry::Child(child) => Some(Missed::Process(child)),
+            Ancestry::Other => Some(Missed::Job(view.job)),
+            Ancestry::Ended => None,
+        };
+        self.note_missed(affected, &error);
+        then(Err(libc::EIO));
+    }
+}
+
+fn is_overdue(view: &MountedView, waiting_use: &WaitingUse, fetched: &FetchedNews) -> bool {
+    let path = waiting_use.path.as_os_str().as_bytes();
+    let silence = fetched.silence(path, waiting_use.since.elapsed());
+    if silence < crate::mount::PATIENCE_MIN {
+        return false;
+    }
+
+    let slot_process = match origin_of(waiting_use.reader) {
+        Ancestry::Child(child) => Some(child),
+        Ancestry::Other | Ancestry::Ended => None,
+    };
+    silence >= view.patience(slot_process, waiting_use.since)
+}

@@ -1,0 +1,193 @@
+//! The inodes of views.
+//!
+//! Each layer has two ranges of numbers. A file that its first layer has stored is the same in every
+//! job, so it has its number as an entry of that tree. Directories, and files that another layer
+//! stores, are numbered for the job.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use content::view::{Found, LayerEntry, NodeContent, View, ViewNode};
+use wire::job::as_path;
+use wire::tree::{EntryKind, EntryState};
+
+use super::{Inode, InodeTable, JobInodes, Lookup, Target, split};
+use crate::mount::input::{Attr, Content, InputTree, TreeBytes};
+use crate::mount::view::MountedView;
+
+#[derive(Debug)]
+pub(super) struct ViewInodes {
+    mounted: Arc<MountedView>,
+    view: View<TreeBytes>,
+    layers: Vec<LayerInodes>,
+    /// Number of the last layers that are answers.
+    answer_count: u32,
+}
+
+#[derive(Debug)]
+struct LayerInodes {
+    tree: Arc<InputTree>,
+    /// The first numbers of its two ranges.
+    shared: u64,
+    own: u64,
+}
+
+/// An entry of a view whose bytes or names are not known.
+pub struct MissingEntry {
+    pub view: Arc<MountedView>,
+    pub path: PathBuf,
+    pub content: NodeContent,
+}
+
+impl InodeTable {
+    /// Adds the view of a job, and returns the inode of its directory at `path`.
+    pub(super) fn add_view(
+        &mut self,
+        job: &mut JobInodes,
+        mounted: Arc<MountedView>,
+        layers: &[Arc<InputTree>],
+        path: &Path,
+    ) -> u64 {
+        let id = mounted.job;
+        let mut inodes = ViewInodes {
+            mounted,
+            view: View::default(),
+            layers: Vec::new(),
+            answer_count: 0,
+        };
+        self.add_layers(job, &mut inodes, layers);
+
+        let top = inodes.view.find(path).node();
+        let inode = inodes.number(&top.expect("the stager has found it"));
+        self.views.insert(id, inodes);
+        inode
+    }
+
+    fn add_layers(&mut self, job: &mut JobInodes, to: &mut ViewInodes, layers: &[Arc<InputTree>]) {
+        for tree in layers {
+            let own = self.add(Inode::Viewed {
+                job: to.mounted.job,
+                layer: to.layers.len(),
+                count: tree.tree.entries().len() as u64,
+            });
+            job.directories.push(own);
+
+            to.view.push(tree.tree.clone());
+            to.layers.push(LayerInodes {
+                tree: tree.clone(),
+                shared: self.add_tree_of(job, tree.clone()),
+                own,
+            });
+        }
+    }
+
+    /// Number of the answers that a view has. `None` if it is no longer mounted.
+    pub fn answer_count(&self, view: &MountedView) -> Option<u32> {
+        let inodes = self.views.get(&view.job)?;
+        std::ptr::eq(&*inodes.mounted, view).then_some(inodes.answer_count)
+    }
+
+    /// Appends the next answers to a view, unless it is no longer mounted.
+    pub fn add_answers(&mut self, view: &MountedView, layers: &[Arc<InputTree>]) {
+        if self.answer_count(view).is_none() {
+            return;
+        }
+
+        let mut inodes = self.views.remove(&view.job).expect("it is mounted");
+        let mut job = self.jobs.remove(&view.job).expect("its job is published");
+        self.add_layers(&mut job, &mut inodes, layers);
+        inodes.answer_count += layers.len() as u32;
+
+        self.jobs.insert(view.job, job);
+        self.views.insert(view.job, inodes);
+    }
+
+    /// `None` unless the inode is an entry of a view that cannot be opened or listed now.
+    pub fn missing(&self, inode: u64) -> Option<MissingEntry> {
+        let Target::Viewed(inodes, at) = self.find(split(inode).1)? else {
+            return None;
+        };
+
+        let (path, node) = inodes.node(at)?;
+        let content = inodes.view.content(&node);
+        let is_missing = !matches!(content, NodeContent::Known(_)) && inodes.may_ask(&path);
+        is_missing.then(|| MissingEntry {
+            view: inodes.mounted.clone(),
+            path,
+            content,
+        })
+    }
+}
+
+impl ViewInodes {
+    fn node(&self, at: LayerEntry) -> Option<(PathBuf, ViewNode)> {
+        let path = self.view.path(at);
+        let node = self.view.find(&path).node()?;
+        Some((path, node))
+    }
+
+    /// False for the directories that only lead to the roots.
+    fn may_ask(&self, path: &Path) -> bool {
+        self.mounted.spec.root_of(path).is_some()
+    }
+
+    fn number(&self, node: &ViewNode) -> u64 {
+        let entry = self.view.entry(node.first);
+        let layer = &self.layers[node.first.layer];
+
+        let is_final = entry.state() == EntryState::Present && entry.kind() != EntryKind::Directory;
+        let base = if is_final { layer.shared } else { layer.own };
+        base + node.first.position as u64
+    }
+
+    /// Returns the inode of a name in a directory, or else the answer for the kernel.
+    pub(super) fn lookup(&self, directory: LayerEntry, name: &[u8]) -> Result<u64, Lookup> {
+        let (path, directory) = self.node(directory).ok_or(Lookup::Missing)?;
+        match self.view.child(&directory, name) {
+            Found::Node(node) => Ok(self.number(&node)),
+            Found::Unlisted if self.may_ask(&path) => Err(Lookup::Unlisted),
+            Found::Unlisted | Found::Absent => Err(Lookup::Absent),
+            Found::Hidden => {
+                self.mounted.note_hidden(path.join(as_path(name)));
+                Err(Lookup::Absent)
+            }
+        }
+    }
+
+    pub(super) fn attr(&self, at: LayerEntry, inode: u64) -> Attr {
+        self.layers[at.layer].tree.attr(self.view.entry(at), inode)
+    }
+
+    pub(super) fn link_target(&self, at: LayerEntry) -> Option<&[u8]> {
+        let target = self.view.tree(at).target(self.view.entry(at));
+        (!target.is_empty()).then_some(target)
+    }
+
+    pub(super) fn content(&self, at: LayerEntry) -> Option<Content> {
+        let NodeContent::Known(at) = self.view.content(&self.node(at)?.1) else {
+            return None;
+        };
+        let entry = self.view.entry(at);
+        (entry.kind() == EntryKind::File).then(|| self.layers[at.layer].tree.content(entry))
+    }
+
+    /// See `InodeTable::entries`. `add` gets the position, name and inode of each entry.
+    pub(super) fn entries(
+        &self,
+        directory: LayerEntry,
+        from: usize,
+        mut add: impl FnMut(usize, &[u8], u64) -> bool,
+    ) -> bool {
+        let is_directory = self.view.entry(directory).kind() == EntryKind::Directory;
+        let Some((_, directory)) = self.node(directory).filter(|_| is_directory) else {
+            return false;
+        };
+
+        for (position, name, node) in self.view.children(&directory, from) {
+            if add(position, name, self.number(&node)) {
+                break;
+            }
+        }
+        true
+    }
+}

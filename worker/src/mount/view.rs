@@ -1,0 +1,159 @@
+//! The view of a job as the mount shows it, and the programs that wait for its entries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::{Duration, Instant};
+
+use wire::JobId;
+use wire::view::{JobView, ViewNews};
+
+use super::input::InputTree;
+use super::waiting::SharedReply;
+use crate::core::Disturbance;
+use crate::lock;
+use crate::supply::InputError;
+
+/// A run waits for an answer as long as it has run, but at least this long.
+pub const PATIENCE_MIN: Duration = Duration::from_secs(60);
+/// Number of hidden paths that a note names.
+const HIDDEN_MAX: usize = 8;
+
+/// Passes questions about a view to the masters.
+pub trait ViewSource: Send + Sync {
+    /// Asks for these paths, and fetches the answers after the first `known`. It waits for the
+    /// masters and for storage, but not for the user's computer.
+    fn ask(&self, paths: Vec<Vec<u8>>, known: u32) -> Result<FetchedNews, InputError>;
+}
+
+pub struct FetchedNews {
+    pub news: ViewNews,
+    /// Those of `news`.
+    pub layers: Vec<Arc<InputTree>>,
+}
+
+impl FetchedNews {
+    /// For how long nothing has happened about a question, for which a run has `waited` itself.
+    pub fn silence(&self, path: &[u8], waited: Duration) -> Duration {
+        let question = self.news.open.iter().find(|open| open.path == path);
+        let age = Duration::from_millis(question.map_or(0, |open| open.age_ms));
+        age.max(waited)
+            .min(Duration::from_millis(self.news.idle_ms))
+    }
+}
+
+/// Continues a request of the kernel, or fails it with an error number.
+pub(super) type Continuation = Box<dyn FnOnce(Result<(), i32>) + Send>;
+
+/// A request that waits for a file to be stored, or for a directory to be listed.
+pub(super) struct WaitingUse {
+    pub(super) inode: u64,
+    pub(super) path: PathBuf,
+    /// The process id that the kernel has reported.
+    pub(super) reader: u32,
+    pub(super) since: Instant,
+    pub(super) then: Arc<SharedReply<Continuation>>,
+}
+
+#[derive(Default)]
+pub(super) struct WaitingUses {
+    /// Those that the asking thread has not seen yet.
+    pub(super) new: Vec<WaitingUse>,
+    pub(super) has_thread: bool,
+}
+
+pub struct MountedView {
+    pub(super) job: JobId,
+    pub(super) spec: JobView,
+    pub(super) source: Box<dyn ViewSource>,
+    pub(super) waiting: Mutex<WaitingUses>,
+    pub(super) has_new: Condvar,
+    has_asked: AtomicBool,
+    hidden: Mutex<BTreeSet<PathBuf>>,
+    /// When the current run of each slot process was started.
+    starts: Mutex<BTreeMap<u32, Instant>>,
+    mounted_at: Instant,
+}
+
+impl fmt::Debug for MountedView {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(to, "the view of job {}", self.job)
+    }
+}
+
+impl MountedView {
+    pub fn new(job: JobId, spec: JobView, source: Box<dyn ViewSource>) -> Self {
+        Self {
+            job,
+            spec,
+            source,
+            waiting: Mutex::default(),
+            has_new: Condvar::new(),
+            has_asked: AtomicBool::new(false),
+            hidden: Mutex::default(),
+            starts: Mutex::default(),
+            mounted_at: Instant::now(),
+        }
+    }
+
+    /// True once a program on this worker has used more than the job's own layers have. The kernel
+    /// caches answers, so any later run may use them too.
+    pub fn has_asked(&self) -> bool {
+        self.has_asked.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn note_asked(&self) {
+        self.has_asked.store(true, Ordering::SeqCst);
+    }
+
+    /// Some of the hidden paths that the job's programs on this worker have looked for.
+    pub fn hidden_paths(&self) -> BTreeSet<PathBuf> {
+        lock(&self.hidden).clone()
+    }
+
+    pub(super) fn note_hidden(&self, path: PathBuf) {
+        let mut hidden = lock(&self.hidden);
+        if hidden.len() < HIDDEN_MAX {
+            hidden.insert(path);
+        }
+    }
+
+    pub fn note_start(&self, slot_process: u32) {
+        lock(&self.starts).insert(slot_process, Instant::now());
+    }
+
+    /// How long a run waits for an answer, from `since` on. A program that a Docker Engine has
+    /// started has no slot process.
+    pub(super) fn patience(&self, slot_process: Option<u32>, since: Instant) -> Duration {
+        let started_at = slot_process.and_then(|process| lock(&self.starts).get(&process).copied());
+        let ran = since.saturating_duration_since(started_at.unwrap_or(self.mounted_at));
+        ran.max(PATIENCE_MIN)
+    }
+
+    pub(super) fn denied(&self, path: &Path) -> InputError {
+        let command = self.spec.allow_command(path);
+        InputError::lasting(format_args!(
+            "{} was not sent, because you have not allowed it. To allow it: {command}",
+            path.display()
+        ))
+    }
+
+    pub(super) fn changed(&self, path: &Path) -> InputError {
+        InputError::lasting(format_args!(
+            "{} has changed on {} since the job was submitted, or cannot be read there. To send it \
+             with the job, add it with --input",
+            path.display(),
+            self.spec.origin.name
+        ))
+    }
+
+    pub(super) fn unanswered(&self, path: &Path) -> InputError {
+        let computer = &self.spec.origin.name;
+        InputError {
+            why: format!("{computer} has not sent {}", path.display()),
+            kind: Disturbance::Unanswered,
+        }
+    }
+}

@@ -1,0 +1,395 @@
+//! Stages the view of a job: mounts it, or turns it into plain inputs where that is not possible.
+
+use std::collections::BTreeMap;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use content::view::{CopyChoice, Found, NodeContent, View};
+use sandbox::VIEW;
+use wire::job::{MountKind, ROOT_PATH, WORK_DIRECTORY, as_path, check_path};
+use wire::query::AskView;
+use wire::view::{ALL_FILES, Copying, JobView, ROWS_LAYER_PATH};
+use wire::{EntryKind, FileAddress, FileId};
+
+use super::layout::{part_of, stored_input};
+use super::stage::{InputFile, Stager, StagingContext};
+use crate::core::{Disturbance, JobDetails};
+use crate::mount::{
+    FetchedNews, InputKind, InputTree, MountedView, PATIENCE_MIN, PublishedInput, TreeBytes,
+    ViewSource,
+};
+use crate::shell::directory::{WORK_PLACE, place_of};
+use crate::shell::runs::chunk_run::ChunkRun;
+use crate::shell::runs::isolation::{Isolation, ViewMode, place_in_view};
+use crate::supply::InputError;
+
+/// A stager waits so often for this long for `ALL_FILES`. Then other jobs get their turn.
+const WAITS_MAX: u32 = 40;
+const WAIT: Duration = Duration::from_millis(25);
+
+#[derive(Debug)]
+pub(super) struct StagedView {
+    spec: JobView,
+    /// The job's own layers and, for a copy, the answers.
+    layers: Vec<Arc<InputTree>>,
+    view: View<TreeBytes>,
+    /// The position of the layer at `ROWS_LAYER_PATH`.
+    rows_layer: Option<usize>,
+    /// `None` if it is copied.
+    pub(super) mounted: Option<Arc<MountedView>>,
+}
+
+/// Asks for one job, on any thread.
+struct JobSource {
+    /// Without its mount, which holds this source.
+    context: StagingContext,
+    job: JobDetails,
+}
+
+impl ViewSource for JobSource {
+    fn ask(&self, paths: Vec<Vec<u8>>, known: u32) -> Result<FetchedNews, InputError> {
+        let stager = Stager {
+            context: self.context.clone(),
+            job: self.job.id,
+        };
+        stager.ask_view(&self.job, paths, known)
+    }
+}
+
+impl Stager {
+    pub(super) fn stage_view(
+        &self,
+        job: &JobDetails,
+        spec: &JobView,
+        isolation: Isolation,
+    ) -> Result<StagedView, InputError> {
+        let mut layers = Vec::new();
+        let mut rows_layer = None;
+        for (position, input) in job.spec.inputs.files.iter().enumerate() {
+            if input.path == ROWS_LAYER_PATH {
+                rows_layer = Some(layers.len());
+            }
+            if input.is_layer() {
+                layers.push(self.read_layer(job, &stored_input(job, position))?);
+            }
+        }
+
+        let mut mounted = None;
+        if isolation.view != Some(ViewMode::Copied) {
+            let mut context = self.context.clone();
+            context.mount = None;
+            let source = Box::new(JobSource {
+                context,
+                job: job.clone(),
+            });
+            mounted = Some(Arc::new(MountedView::new(job.id, spec.clone(), source)));
+        } else if spec.copying == Copying::AfterAsking {
+            layers.extend(self.ask_for_all(job, spec)?);
+        }
+
+        let mut view = View::default();
+        for layer in &layers {
+            view.push(layer.tree().clone());
+        }
+        let staged = StagedView {
+            spec: spec.clone(),
+            layers,
+            view,
+            rows_layer,
+            mounted,
+        };
+        staged.check()?;
+        Ok(staged)
+    }
+
+    fn read_layer(
+        &self,
+        job: &JobDetails,
+        input: &InputFile,
+    ) -> Result<Arc<InputTree>, InputError> {
+        let read = || {
+            self.context.cache.need_for(job.id, input.address.file);
+            let bytes = TreeBytes(Arc::new(self.read_tree(input)?));
+            let layer = InputTree::decode_layer(input.address.file, bytes);
+            let layer = layer.map_err(InputError::lasting)?;
+
+            self.check_parts(job, layer.tree().files())?;
+            for (file, ..) in layer.files() {
+                self.context.cache.need_for(job.id, file);
+            }
+            Ok(Arc::new(layer))
+        };
+        read().map_err(|error: InputError| error.about(input.address))
+    }
+
+    /// See `ViewSource::ask`.
+    fn ask_view(
+        &self,
+        job: &JobDetails,
+        paths: Vec<Vec<u8>>,
+        known: u32,
+    ) -> Result<FetchedNews, InputError> {
+        let news = self.masters()?.ask(AskView {
+            job: job.id,
+            known,
+            paths,
+        })?;
+
+        let read = |&file: &FileId| {
+            let address = FileAddress { file, piece: None };
+            self.read_layer(job, &InputFile::new(address, Vec::new()))
+        };
+        let layers = news.layers.iter().map(read).collect::<Result<_, _>>()?;
+        Ok(FetchedNews { news, layers })
+    }
+
+    /// Returns the answers once they have all that `zg submit` would have stored.
+    fn ask_for_all(
+        &self,
+        job: &JobDetails,
+        spec: &JobView,
+    ) -> Result<Vec<Arc<InputTree>>, InputError> {
+        let why = format!("{} has not sent the project yet", spec.origin.name);
+
+        let mut layers = Vec::new();
+        for _ in 0..WAITS_MAX {
+            let fetched = self.ask_view(job, vec![ALL_FILES.to_vec()], layers.len() as u32)?;
+            layers.extend(fetched.layers.iter().cloned());
+            if fetched.news.has_all {
+                return Ok(layers);
+            }
+            if fetched.silence(ALL_FILES, Duration::ZERO) >= PATIENCE_MIN {
+                let kind = Disturbance::Unanswered;
+                return Err(InputError { why, kind });
+            }
+            thread::sleep(WAIT);
+        }
+        Err(InputError::temporary(why))
+    }
+}
+
+impl StagedView {
+    /// Refuses a view that lacks the directories which are to be shown.
+    fn check(&self) -> Result<(), InputError> {
+        let root = Path::new("/");
+        for path in [root].into_iter().chain(self.spec.folder()) {
+            if self.kind_at(path) != Some(EntryKind::Directory) {
+                return Err(format!("the view has no directory {}", path.display()).into());
+            }
+        }
+        Ok(())
+    }
+
+    fn kind_at(&self, path: &Path) -> Option<EntryKind> {
+        Some(self.view.entry(self.view.find(path).node()?.first).kind())
+    }
+
+    fn resolve(&self, path: &Path) -> PathBuf {
+        let roots = self.spec.roots.iter().filter(|root| root.path != root.real);
+        let aliases: BTreeMap<&Path, &Path> = roots
+            .map(|root| (as_path(&root.path), as_path(&root.real)))
+            .collect();
+        self.view.resolve(path, &aliases)
+    }
+
+    /// The input that shows the view. `None` if it is copied.
+    pub(super) fn published(&self, isolation: Isolation) -> Option<PublishedInput> {
+        let (place, path) = match isolation.view? {
+            ViewMode::Whole => (Path::new("zg").join(VIEW), Path::new("/")),
+            ViewMode::Folder => (as_path(WORK_PLACE).to_owned(), self.spec.folder()?),
+            ViewMode::Copied => return None,
+        };
+
+        Some(PublishedInput {
+            path: place.into_os_string().into_encoded_bytes(),
+            kind: InputKind::View {
+                view: self.mounted.clone()?,
+                layers: self.layers.clone(),
+                path: path.to_owned(),
+            },
+        })
+    }
+
+    /// Moves inputs from their places in a job without a view to those in this one.
+    pub(super) fn place_all(
+        &self,
+        job: &JobDetails,
+        isolation: Isolation,
+        inputs: &mut [InputFile],
+    ) -> Result<(), InputError> {
+        for input in inputs {
+            let place = as_path(&input.path);
+            let in_work = place.strip_prefix(as_path(WORK_PLACE)).ok();
+            let outside = input.path.strip_prefix(ROOT_PATH).map(as_path);
+            let outside = outside.filter(|_| isolation.view == Some(ViewMode::Whole));
+
+            let path = match (in_work.zip(self.spec.directory()), outside) {
+                (Some((inner, directory)), _) => directory.join(inner),
+                (None, Some(path)) => match path
+                    .strip_prefix(WORK_DIRECTORY)
+                    .ok()
+                    .zip(self.spec.folder())
+                {
+                    Some((inner, folder)) => folder.join(inner),
+                    None => path.to_owned(),
+                },
+                (None, None) => continue,
+            };
+            input.path = self.place(job, isolation, &path)?;
+        }
+        Ok(())
+    }
+
+    /// The place of an input that is to replace what the view has at this path.
+    fn place(
+        &self,
+        job: &JobDetails,
+        isolation: Isolation,
+        path: &Path,
+    ) -> Result<Vec<u8>, InputError> {
+        let refused = |why: &str| format!("no input can be put at {}: {why}", path.display());
+        let (parent, name) = path
+            .parent()
+            .zip(path.file_name())
+            .ok_or_else(|| refused("it has no name"))?;
+        let parent = self.resolve(parent);
+
+        // The mount copies the names in these directories once.
+        for above in parent
+            .ancestors()
+            .filter(|it| self.spec.root_of(it).is_some())
+        {
+            let is_known = match self.view.find(above) {
+                Found::Node(node) => matches!(self.view.content(&node), NodeContent::Known(_)),
+                Found::Absent | Found::Hidden => true,
+                Found::Unlisted => false,
+            };
+            if !is_known {
+                return Err(refused("its directory was not listed").into());
+            }
+        }
+
+        let real = parent.join(name);
+        let inner = self.spec.folder().and_then(|it| real.strip_prefix(it).ok());
+        let place = match inner {
+            Some(inner) => isolation.folder_place(&job.spec.project).join(inner),
+            None if isolation.view == Some(ViewMode::Whole) => place_in_view(&real),
+            None => return Err(refused("it is outside the project").into()),
+        };
+        Ok(Path::new("zg")
+            .join(place)
+            .into_os_string()
+            .into_encoded_bytes())
+    }
+
+    /// The folder and the mounts as plain inputs. The files of rows are withheld.
+    pub(super) fn copied_inputs(&self, job: &JobDetails) -> Result<Vec<InputFile>, InputError> {
+        let mounts = job.spec.project.mounts.iter();
+        let software: Vec<&Path> = mounts
+            .filter(|mount| mount.kind == MountKind::Software)
+            .map(|mount| mount.path())
+            .collect();
+        let choose = |path: &Path, layer| match () {
+            () if software.contains(&path) => CopyChoice::Skip,
+            () if Some(layer) == self.rows_layer => CopyChoice::Withhold,
+            () => CopyChoice::Copy,
+        };
+
+        let mut inputs = Vec::new();
+        if let Some(folder) = self.spec.folder().and_then(|it| self.view.find(it).node()) {
+            let tree = self.view.to_tree(&folder, &choose);
+            inputs.push(InputFile::of_tree(tree, WORK_PLACE.to_vec()));
+        }
+
+        for path in &software {
+            let place = [ROOT_PATH, path.as_os_str().as_bytes()].concat();
+            inputs.push(self.input_at(path, place, self.rows_layer)?);
+        }
+        Ok(inputs)
+    }
+
+    /// Makes an input of the file or directory that a path leads to, without the files of the
+    /// `withheld` layer.
+    fn input_at(
+        &self,
+        path: &Path,
+        place: Vec<u8>,
+        withheld: Option<usize>,
+    ) -> Result<InputFile, InputError> {
+        let unsent = || format!("'{}' was not sent with the job", path.display());
+        let node = self.view.find(&self.resolve(path)).node();
+        let node = node.ok_or_else(unsent)?;
+        let NodeContent::Known(at) = self.view.content(&node) else {
+            return Err(unsent().into());
+        };
+
+        if self.view.entry(at).kind() != EntryKind::Directory {
+            return Ok(part_of(self.view.tree(at), at.position, place).ok_or_else(unsent)?);
+        }
+        let choose = |_: &Path, layer| match withheld {
+            Some(withheld) if withheld == layer => CopyChoice::Withhold,
+            Some(_) | None => CopyChoice::Copy,
+        };
+        Ok(InputFile::of_tree(self.view.to_tree(&node, &choose), place))
+    }
+
+    /// Adds the files of a run's row to its other `inputs`, and moves all to their places.
+    pub(super) fn add_row_inputs(
+        &self,
+        run: &ChunkRun,
+        isolation: Isolation,
+        inputs: &mut Vec<InputFile>,
+    ) -> Result<(), InputError> {
+        let spec = &run.job.spec;
+        let submit_dir = as_path(spec.command.submit_dir.as_deref().unwrap_or(b"/"));
+
+        let mut at_own_paths = Vec::new();
+        for wanted in &spec.project.chunk_inputs {
+            let path = submit_dir.join(as_path(&run.values().argument(&wanted.path)));
+            if let Some(to) = &wanted.to {
+                let to = run.values().argument(to);
+                check_path(&to).map_err(InputError::lasting)?;
+                inputs.push(self.input_at(&path, place_of(&to), None)?);
+            }
+
+            if isolation.view == Some(ViewMode::Copied) {
+                for place in self.copied_places(run, &path, wanted.to.as_deref()) {
+                    at_own_paths.push(self.input_at(&path, place, None)?);
+                }
+            }
+        }
+
+        self.place_all(&run.job, isolation, inputs)?;
+        inputs.splice(..0, at_own_paths);
+        Ok(())
+    }
+
+    /// The places at which a copying worker shows a file of a row: its real path, and the typed one
+    /// if that has a mount. A file with another name `to` is shown only inside the folder.
+    fn copied_places(&self, run: &ChunkRun, typed: &Path, to: Option<&[u8]>) -> Vec<Vec<u8>> {
+        let real = self.resolve(typed);
+        let inner = self.spec.folder().and_then(|it| real.strip_prefix(it).ok());
+        let in_folder = inner.map(|inner| as_path(WORK_PLACE).join(inner));
+        let mut places: Vec<Vec<u8>> = in_folder
+            .into_iter()
+            .map(|place| place.into_os_string().into_encoded_bytes())
+            .collect();
+        if to.is_some() {
+            return places;
+        }
+
+        let mounts = &run.job.spec.project.mounts;
+        let typed = wire::job::without_dots(typed);
+        for path in [&real, &typed] {
+            let mut own = mounts.iter().filter(|it| it.kind == MountKind::ChunkFiles);
+            let place = [ROOT_PATH, path.as_os_str().as_bytes()].concat();
+            if own.any(|mount| path.starts_with(mount.path())) && !places.contains(&place) {
+                places.push(place);
+            }
+        }
+        places
+    }
+}
