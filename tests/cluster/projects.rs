@@ -154,7 +154,7 @@ fn a_start_that_waits_for_storage_can_be_canceled_and_times_out() {
     });
     dev.zg(&["job", "cancel", &canceled]).expect_success();
     // Both slots become free. The results need storage, because they have a message.
-    dev.expect_finished(&dev.submit(&["--cpus", "2", "--", "true"]));
+    dev.expect_finished(&dev.submit(&["--no-input", "--cpus", "2", "--", "true"]));
 
     dev.signal("storage1", libc::SIGCONT);
     assert_eq!(

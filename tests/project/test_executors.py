@@ -179,7 +179,7 @@ def test_a_worker_that_has_left_is_trusted_only_if_no_seller_could_run_the_job(p
         until("they are up", lambda: len(dev.operator.nodes("worker")) == 3)
 
         own = ann.ok("zg -q submit --node ann-pc --wait -- true").strip()
-        bought = ann.ok("zg -q submit --hold -- true").strip()
+        bought = ann.ok("zg -q submit --no-input --hold -- true").strip()
         bob.ok("zg ledger market register bob --max-length 100 --price '0.0003 ZIG'")
         buy = "zg --json ledger market buy 90 '0.2 ZIG' --workers bob --redundancy 1"
         agreement = json.loads(ann.ok(buy))["result"]["address"]
@@ -203,7 +203,7 @@ def test_zg_dev_is_found_without_a_login(dev):
     owner.activate(make_venv(machine.folder / "venv"))
     owner.write(READER)
 
-    assert owner.notes("python a.py", "sent this folder") == "x\n"
+    assert owner.ok("python a.py") == "x\n"
 
 
 # Only the user who runs `zg dev` can read its directory.
@@ -231,7 +231,7 @@ def test_the_cluster_is_found_or_its_absence_named(ann, dev):
     ann.fails(f"PATH=/usr/bin {python} a.py", "put zg in PATH, or set ZG_URL")
     ann.fails("HOME=/nowhere python a.py", "zg dev")
 
-    # Only the imported modules leave a home directory.
+    # A home directory is no project, so only what is allowed leaves it.
     ann.write(
         {
             "../mine.py": (
@@ -241,7 +241,7 @@ def test_the_cluster_is_found_or_its_absence_named(ann, dev):
             "../b.py": f"import mine\n{OURS}\nprint(Executor().submit(mine.ls).result())",
         }
     )
-    ann.ok("cd; python b.py", "['b.py', 'mine.py']\n")
+    ann.ok("cd; zg allow mine.py > /dev/null; python b.py", "['b.py', 'mine.py', 'my project']\n")
 
 
 def test_snakemake_takes_the_project_along(ann):

@@ -185,7 +185,7 @@ def test_an_r_script_with_a_library_of_functions(ann):
 
 
 def test_a_library_of_r_in_the_home(cluster, ann):
-    package = "Package: mine\nVersion: 1\nTitle: Mine\nDescription: Mine.\nLicense: MIT\n"
+    package = "Package: mine\nVersion: 1.0\nTitle: Mine\nDescription: Mine.\nLicense: MIT\n"
     ann.write({"../mine/DESCRIPTION": package, "../mine/NAMESPACE": "export(f)\n"})
     ann.write({"../mine/R/f.R": "f <- function() 42\n"})
     library = "Rscript -e 'cat(path.expand(Sys.getenv(\"R_LIBS_USER\")))'"

@@ -82,7 +82,7 @@ def test_a_file_on_the_web_is_downloaded_once_for_each_version(ann, origin):
 def test_a_chunk_fetches_its_own_object_which_is_no_result(ann, origin):
     origin.files["/t.csv"] = b"1,2\n"
     line = (
-        f"zg run --cache --each-file {origin.url}/t.csv --get got --force "
+        f"zg run --cache --no-input --each-file {origin.url}/t.csv --get got --force "
         f"--shell 'tr , + < {{file}} > {{file.stem}}.sum'"
     )
     for downloads, content in [(1, b"1,2\n"), (1, b"1,2\n"), (2, b"3,4\n")]:

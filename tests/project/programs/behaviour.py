@@ -145,7 +145,7 @@ def test_max_workers_limits_the_calls_at_a_time():
     assert max(sum(begin <= moment < end for begin, _, end in spans) for moment, _, _ in spans) <= 2
 
 
-def test_a_write_that_cannot_come_back_fails(tmp_path):
+def test_a_write_comes_back_or_fails(tmp_path):
     with open(".gitignore", "w") as ignore, open("old.log", "w") as old:
         ignore.write("*.log"), old.write("history")
     with Executor() as executor:
@@ -153,7 +153,7 @@ def test_a_write_that_cannot_come_back_fails(tmp_path):
         assign = executor.submit(
             lambda mapped: mapped.fill(1), numpy.memmap(tmp_path / "m", mode="w+", shape=4)
         )
-    assert "old.log" in str(write.exception()) and open("old.log").read() == "history"
+    assert write.result() == 3 and open("old.log").read() == "new"
     assert "read-only" in str(assign.exception())
 
 

@@ -12,6 +12,7 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstatvfs, o
 use wire::job::as_path;
 
 use super::{Sandbox, SandboxMounts, TMP_DIRECTORIES};
+use crate::SLOT;
 use crate::credentials::{AsUser, Credentials};
 use crate::input::InputDirectory;
 use crate::mount_point::{self, PointKind};
@@ -38,6 +39,8 @@ impl Sandbox {
             sources.push(self.open_source(shown, user).map_err(failed(shown))?);
         }
 
+        self.make_outermost_points(mounts, &sources, user)?;
+
         let mut own = OwnDirectories::new();
         for (shown, source) in mounts.shown.iter().zip(sources) {
             let at = as_path(shown.at.to_bytes());
@@ -48,6 +51,29 @@ impl Sandbox {
 
             if mounts.private_home.as_ref() == Some(&shown.source) {
                 own.push((at.to_owned(), mount));
+            }
+        }
+        Ok(())
+    }
+
+    /// A new mount point covers its parent with copies of the mounts in there, and the cover stays.
+    /// So these points are made before any mount of the run, which would otherwise outlive it.
+    fn make_outermost_points(
+        &mut self,
+        mounts: &SandboxMounts,
+        sources: &[OwnedFd],
+        user: Option<&Credentials>,
+    ) -> io::Result<()> {
+        let mut of_run = vec![Path::new(SLOT)];
+        of_run.extend(TMP_DIRECTORIES.map(Path::new));
+
+        for (shown, source) in mounts.shown.iter().zip(sources) {
+            let at = as_path(shown.at.to_bytes());
+            if !of_run.iter().any(|outer| at.starts_with(outer)) {
+                PointKind::of(source)
+                    .and_then(|kind| self.make_point(at, kind, false, &mut Vec::new(), user))
+                    .map_err(failed(shown))?;
+                of_run.push(at);
             }
         }
         Ok(())

@@ -10,7 +10,7 @@ use wire::job::{FilePlace, JobMount, MountKind, WORK_DIRECTORY, as_path, is_url}
 use wire::limit;
 
 use super::DraftBuilder;
-use crate::local::{inner_path, inputs};
+use crate::local::{TO_READ, inner_path, inputs, refuse_url};
 use crate::project::LocalOptions;
 use crate::results;
 use crate::table::LocalRows;
@@ -94,6 +94,7 @@ impl DraftBuilder<'_> {
     ) -> Result<Vec<JobMount>, Failure> {
         let mut mounts = Vec::new();
         for word in std::mem::take(&mut request.software) {
+            refuse_url(word.as_path(), TO_READ)?;
             let Some(wanted) = FutureResults::parse(&word) else {
                 let message = format!("--software {word} is not the result of a job");
                 return Err(Failure::usage(message).hint(format!(

@@ -35,6 +35,8 @@ pub(crate) struct CommandPaths {
     pub programs: BTreeSet<PathBuf>,
     /// The files and directories that the arguments name.
     pub named: BTreeSet<PathBuf>,
+    /// Those that are named for every chunk.
+    pub common: BTreeSet<PathBuf>,
     /// Those that cannot mean a worker's own, because they are relative or temporary.
     pub local: BTreeSet<PathBuf>,
     /// The program, if it was typed as a relative path.
@@ -57,7 +59,9 @@ impl CommandPaths {
         let mut paths = Self::default();
         let names = rows.names();
 
-        let has_own_program = request.program.is_some() || request.program_file.is_some();
+        // A printed definition has its program among its files.
+        let has_own_program =
+            request.program.is_some() || request.program_file.is_some() || request.places.is_some();
         let program = request.command.first().filter(|word| !names.is_in(&word.0));
         if let Some(program) = program.filter(|_| !has_own_program && !request.noop) {
             paths.add_program(program.as_path(), request, options, here);
@@ -74,6 +78,7 @@ impl CommandPaths {
             paths.add_word(as_path(word), here);
             paths.add_searched(as_path(word), request, here);
         }
+        paths.common = paths.named.clone();
 
         let count = if varying.is_empty() {
             0

@@ -219,8 +219,11 @@ impl<'a> ViewPlanner<'a> {
         for path in [self.scan[id].path.clone(), without_dots(typed)] {
             let is_environment =
                 path == self.scan[id].path && self.scan.judge.is_environment(&path);
-            let is_apart = !path.starts_with(self.folder) || is_environment;
-            if is_apart && self.can_cover(&path) && !self.wanted.is_above_user(&path) {
+            let is_in_folder = path.starts_with(self.folder) && self.can_cover(self.folder);
+            if (!is_in_folder || is_environment)
+                && self.can_cover(&path)
+                && !self.wanted.is_above_user(&path)
+            {
                 self.copied.insert(path);
             }
         }
@@ -325,6 +328,14 @@ impl<'a> ViewPlanner<'a> {
             if let Some(id) = self.follow_input(&path)? {
                 self.scan.store_all(id, layer);
                 self.copy(id, &path);
+            }
+        }
+
+        // A worker that copies gives each chunk only its own files of the rows' layer.
+        let files = self.files;
+        for path in files.command.common.intersection(&files.chunks.sources) {
+            if let Some(id) = self.follow_input(path)? {
+                self.scan.store_all(id, layer);
             }
         }
         Ok(())
@@ -521,7 +532,8 @@ impl<'a> ViewPlanner<'a> {
     /// Stores the directories outside the project from which interpreters import.
     fn store_modules(&mut self, layer: usize) {
         for path in &self.wanted.modules {
-            let is_apart = !path.starts_with(self.folder) && !self.wanted.is_above_user(path);
+            let is_in_project = self.wanted.project.is_some() && path.starts_with(self.folder);
+            let is_apart = !is_in_project && !self.wanted.is_above_user(path);
             let Some(id) = self.follow(path).filter(|_| is_apart) else {
                 continue;
             };

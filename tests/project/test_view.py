@@ -64,7 +64,7 @@ def test_the_home_is_asked_for_and_its_credentials_are_hidden(ann):
     ann.fails("zg run -- cat notes", "No such file", "hidden", "/notes")
 
     # A program that swallows the error must not finish.
-    swallows = f"sh -c \"{read('~/data/a.csv').replace(chr(34), chr(92) + chr(34))}; true\""
+    swallows = f'sh -c "{read("~/data/a.csv").replace(chr(34), chr(92) + chr(34))}; true"'
     ann.fails(f"zg run -- {swallows}", "data/a.csv was not sent", f"zg allow {ann.home}/data")
     ann.fails("zg run -- cat .env", ".env was not sent")
 
@@ -187,7 +187,9 @@ def test_a_run_asks_few_questions_and_the_next_asks_none(ann, cluster):
     def log_growth():
         before = json.loads(cluster.operator.ok("zg --json status"))["status"]["commit_index"]
         ann.ok(line, "3000000\n")
-        return json.loads(cluster.operator.ok("zg --json status"))["status"]["commit_index"] - before
+        return (
+            json.loads(cluster.operator.ok("zg --json status"))["status"]["commit_index"] - before
+        )
 
     assert log_growth() < 60
     ann.ok(f"zg submit --hold {line.removeprefix('zg run')}")
@@ -239,18 +241,24 @@ def test_a_conflict_concerns_one_file_and_none_in_a_cache(ann):
 
 def test_an_input_elsewhere_keeps_its_path_or_gets_the_one_that_is_named(ann):
     ann.write({"n.py": COUNT, "d/old": ""})
-    ann.ok("mkdir -p /var/tmp/$USER.ref/d; echo r > /var/tmp/$USER.ref/d/a; ln -sfn /var/tmp/$USER.ref/d l")
+    ann.ok(
+        "mkdir -p /var/tmp/$USER.ref/d; echo r > /var/tmp/$USER.ref/d/a; ln -sfn /var/tmp/$USER.ref/d l"
+    )
     outside = ann.ok("echo /var/tmp/$USER.ref/d").strip()
 
     ann.ok("zg run -- python3 n.py l/@", "1\n")
     ann.fails("zg run -- cat l/a", "zg allow")
     ann.ok(f"zg run --input {outside} --shell 'cat l/* {outside}/*; ls d'", "r\nr\nold\n")
-    ann.ok(f"zg run --input {outside}:d --input {outside}/a:new/b --shell 'cat d/* new/b'", "r\nr\n")
+    ann.ok(
+        f"zg run --input {outside}:d --input {outside}/a:new/b --shell 'cat d/* new/b'", "r\nr\n"
+    )
     ann.ok(f"zg run --no-input --input {outside} -- find . -type f", "./d/a\n")
 
 
 def test_the_cache_is_never_wrong_about_a_file_of_the_view(ann):
-    ann.write({"../data/a": "1", "ignored/b": "1", ".gitignore": "ignored", "rows/1": "", "rows/2": ""})
+    ann.write(
+        {"../data/a": "1", "ignored/b": "1", ".gitignore": "ignored", "rows/1": "", "rows/2": ""}
+    )
     ann.write({"job.sh": "cat ~/d*/a i*/b; ls rows | wc -l; echo $ZG_CHUNK $1"})
     ann.ok("zg allow ~/data")
     for change in ["true", "true", "printf 2 > ~/data/a", "printf 2 > ignored/b", "touch rows/0"]:
