@@ -234,9 +234,10 @@ def test_a_fetched_result_counts_when_another_command_reads_it(ann):
         runs.expect(1, f"zg run --cache --get . --shell 'cat model > report; {RANDOM}'")
         ann.ok("cat report; rm report", f"{word}\n")
 
-    for count, names in [(1, "a,b"), (0, "a,b"), (1, "c")]:
+    for names in ["a,b", "c"]:
         ann.ok(f"zg run --get . --merge --param x={names} --shell 'echo {{x}} > {{x}}.part'")
-        runs.expect(count, f"zg run --cache --shell 'cat *.part; {RANDOM}'")
+        for count in [1, 0]:
+            runs.expect(count, f"zg run --cache --shell 'cat *.part; {RANDOM}'")
         assert ann.ok("zg job logs last").startswith(ann.ok("cat *.part"))
     for line in ["--shell 'find . | grep -c [.]part'", "--input . --shell 'ls | grep -c [.]part'"]:
         ann.ok(f"zg run --cache {line}", "3\n")

@@ -241,9 +241,7 @@ def test_a_conflict_concerns_one_file_and_none_in_a_cache(ann):
 
 def test_an_input_elsewhere_keeps_its_path_or_gets_the_one_that_is_named(ann):
     ann.write({"n.py": COUNT, "d/old": ""})
-    ann.ok(
-        "mkdir -p /var/tmp/$USER.ref/d; echo r > /var/tmp/$USER.ref/d/a; ln -sfn /var/tmp/$USER.ref/d l"
-    )
+    ann.ok("d=/var/tmp/$USER.ref/d; mkdir -p $d; echo r > $d/a; ln -sfn $d l")
     outside = ann.ok("echo /var/tmp/$USER.ref/d").strip()
 
     ann.ok("zg run -- python3 n.py l/@", "1\n")

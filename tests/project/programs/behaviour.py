@@ -248,7 +248,9 @@ def test_work_ends_with_its_program(body, number):
     child.wait(30)
     if number == signal.SIGKILL:
         assert 0 < sum(job["chunks"]["total"] for job in live()) <= 15
+        # The cluster may still be taking a job that was sent just before the kill.
+        time.sleep(2)
         zg("job", "cancel", ",".join(str(job["number"]) for job in live()))
 
-    assert all(job["state"] == "stopping" for job in live())
+    assert {job["state"] for job in live()} <= {"stopping"}
     until(lambda: live() == [])

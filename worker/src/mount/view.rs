@@ -5,10 +5,11 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use wire::JobId;
+use node::Clock;
 use wire::view::{JobView, ViewNews};
+use wire::{Instant, JobId};
 
 use super::input::InputTree;
 use super::waiting::SharedReply;
@@ -57,6 +58,16 @@ pub(super) struct WaitingUse {
     pub(super) then: Arc<SharedReply<Continuation>>,
 }
 
+impl WaitingUse {
+    pub(super) fn waited(&self) -> Duration {
+        between(self.since, Clock::new().now())
+    }
+}
+
+fn between(start: Instant, end: Instant) -> Duration {
+    Duration::from_micros(end.0.saturating_sub(start.0))
+}
+
 #[derive(Default)]
 pub(super) struct WaitingUses {
     /// Those that the asking thread has not seen yet.
@@ -94,7 +105,7 @@ impl MountedView {
             has_asked: AtomicBool::new(false),
             hidden: Mutex::default(),
             starts: Mutex::default(),
-            mounted_at: Instant::now(),
+            mounted_at: Clock::new().now(),
         }
     }
 
@@ -121,14 +132,14 @@ impl MountedView {
     }
 
     pub fn note_start(&self, slot_process: u32) {
-        lock(&self.starts).insert(slot_process, Instant::now());
+        lock(&self.starts).insert(slot_process, Clock::new().now());
     }
 
     /// How long a run waits for an answer, from `since` on. A program that a Docker Engine has
     /// started has no slot process.
     pub(super) fn patience(&self, slot_process: Option<u32>, since: Instant) -> Duration {
         let started_at = slot_process.and_then(|process| lock(&self.starts).get(&process).copied());
-        let ran = since.saturating_duration_since(started_at.unwrap_or(self.mounted_at));
+        let ran = between(started_at.unwrap_or(self.mounted_at), since);
         ran.max(PATIENCE_MIN)
     }
 

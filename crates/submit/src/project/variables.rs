@@ -124,11 +124,11 @@ pub(super) fn add_defaults(
     let mut secret = Vec::new();
     for (name, value) in env::vars_os() {
         let text = name.to_string_lossy();
-        let is_true_there = !is_own_variable(&text)
-            && !matches_any(OF_MACHINE, &text.to_uppercase())
-            && (has_view || !matches_any(&OF_USER, &text))
-            && !(is_program_unknown && text == "PATH");
-        if !is_true_there || has(request, &Text::from(&name)) {
+        let is_true_only_here = is_own_variable(&text)
+            || matches_any(OF_MACHINE, &text.to_uppercase())
+            || !has_view && matches_any(&OF_USER, &text)
+            || is_program_unknown && text == "PATH";
+        if is_true_only_here || has(request, &Text::from(&name)) {
             continue;
         }
 

@@ -111,7 +111,7 @@ pub(crate) fn plan(
     let record = ViewRecord {
         grants,
         hints: hints_name,
-        ..planner.to_record()
+        ..planner.make_record()
     };
     let origin = ViewOrigin {
         computer: files.options.computer,
@@ -690,7 +690,7 @@ impl<'a> ViewPlanner<'a> {
         mounts
     }
 
-    fn to_record(&mut self) -> ViewRecord {
+    fn make_record(&mut self) -> ViewRecord {
         let mounts = self.mounts();
         let roots = mounts
             .iter()
@@ -730,7 +730,7 @@ impl<'a> ViewPlanner<'a> {
         let view = JobView {
             copying,
             origin,
-            ..self.to_view()
+            ..self.make_view()
         };
         self.plan.project.view = Some(view);
         self.plan
@@ -743,7 +743,7 @@ impl<'a> ViewPlanner<'a> {
         Ok(self.plan)
     }
 
-    fn to_view(&mut self) -> JobView {
+    fn make_view(&mut self) -> JobView {
         let bytes = |path: &Path| path.as_os_str().as_bytes().to_vec();
         let rules = &self.files.options.rules;
         let roots = self.mounts().into_iter().map(|(path, real)| ViewRoot {

@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::{Arc, PoisonError};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use content::view::NodeContent;
+use node::Clock;
 use sandbox::{Ancestry, origin_of};
 
 use super::{FileServer, Missed};
@@ -40,7 +41,7 @@ impl<K: Kernel> FileServer<K> {
             inode,
             path,
             reader,
-            since: Instant::now(),
+            since: Clock::new().now(),
             then: self.waiting.add(reader, then, |then| then(Err(libc::EIO))),
         };
         let Some(waiting_use) = self.settle(waiting_use, None) else {
@@ -86,7 +87,7 @@ impl<K: Kernel> FileServer<K> {
             drop(waiting);
 
             uses = self.ask_once(view, uses);
-            let shortest = uses.iter().map(|it| it.since.elapsed()).min();
+            let shortest = uses.iter().map(WaitingUse::waited).min();
             pause = shortest.map_or(Duration::ZERO, |wait| {
                 (wait / PAUSE_DIVISOR).clamp(PAUSE_MIN, PAUSE_MAX)
             });
@@ -179,7 +180,7 @@ impl<K: Kernel> FileServer<K> {
 
 fn is_overdue(view: &MountedView, waiting_use: &WaitingUse, fetched: &FetchedNews) -> bool {
     let path = waiting_use.path.as_os_str().as_bytes();
-    let silence = fetched.silence(path, waiting_use.since.elapsed());
+    let silence = fetched.silence(path, waiting_use.waited());
     if silence < crate::mount::PATIENCE_MIN {
         return false;
     }
