@@ -16,12 +16,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [seeds, nemesis, upgrade, mutants, fuzz, slow, docker, servers, tools, slurm, packages, vm]
+        part: [seeds, nemesis, upgrade, mutants, fuzz, slow, docker, servers, tools, public, slurm, packages, vm]
     steps:
       - uses: actions/checkout@v5
         with:
           # The part `upgrade` builds the last release.
           fetch-depth: 0
-      # The parts `tools` and `packages` install programs from conda-forge.
+      # The parts `tools`, `public` and `packages` install programs from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
       - run: .github/in-debian cargo xtask soak ${{ matrix.part }}

@@ -11,6 +11,11 @@ import pytest
 pytestmark = pytest.mark.public
 
 COMMIT = "git add -A && git -c user.name=ann -c user.email=ann@example.org commit -qm import"
+SACRED_EXAMPLE = """from sacred import Experiment
+experiment = Experiment()
+@experiment.automain
+def main(): print("Hello world!")
+"""
 
 
 def install(ann, script):
@@ -26,7 +31,7 @@ def clone(ann, name, version):
     install(
         ann,
         f"/usr/bin/python3 -m venv ../pip; ../pip/bin/{download}; "
-        "tar -xf ../sdist/* --strip-components 1; rm -r ../sdist ../pip",
+        "tar --no-same-owner -xf ../sdist/* --strip-components 1; rm -r ../sdist ../pip",
     )
     ann.ok(f"git init -q && echo .venv >> .gitignore && {COMMIT} && git tag {version}")
 
@@ -73,6 +78,8 @@ def test_itsdangerous_runs_its_tests_with_uv(ann):
 
 
 def test_sacred_records_the_commit_and_keeps_all_runs(ann):
+    # The source distribution lacks the examples.
+    ann.write({"examples/01_hello_world.py": SACRED_EXAMPLE})
     clone(ann, "sacred", "0.8.7")
     make_venv(ann, "sacred==0.8.7", "numpy<2", "setuptools<80")
     ann.ok("rm -r sacred")
