@@ -58,8 +58,10 @@ fn the_files_of_chunks_leave_storage_once() {
 fn a_million_rows_add_a_constant_number_of_bytes_to_the_log() {
     let dev = Dev::start_with(1, &["--no-borrow", "--metrics", "--no-gateway"]);
     let logged = |table: &str| {
+        // A job has the variables of whoever runs this test.
+        let zg = r#"env -i PATH="$PATH" HOME="$HOME" ZG_CLUSTER="$ZG_CLUSTER" zg"#;
         let script = format!(
-            "seq 1000000 | zg submit --hold --no-input {table} -- echo {{line}}; zg job cancel last.[1-999998]"
+            "seq 1000000 | {zg} submit --hold --no-input {table} -- echo {{line}}; zg job cancel last.[1-999998]"
         );
         let received = "ziggurat_received_bytes_total{kind=\"submit_job\"}";
         let bytes = growth(&dev, "master1", received, 1.0, || {

@@ -80,7 +80,7 @@ impl<'a> Hunt<'a> {
 
     /// Starts a job with canaries in its input, its working directory and its command line.
     fn add_victim(&mut self, who: &str, node: &str, worker_directory: &Path) {
-        self.dev.write("input-canary", CANARY);
+        let source = self.dev.write("input-canary", CANARY);
         let script = format!("cp input-canary written-canary; sleep 1000; : {CANARY}");
         let options = [
             "submit",
@@ -92,6 +92,8 @@ impl<'a> Hunt<'a> {
         let command = ["--", "sh", "-c", &script];
         let job = super::json(self.dev, who, &[&options[..], &command].concat());
         let id = job["job"]["id"].as_str().expect("an id");
+        // It lies beside the attacker's project, and so in the attacker's own view.
+        fs::remove_file(source).expect("it is ours");
 
         let written = format!(
             "{}/slot/*/zg/work/written-canary",
