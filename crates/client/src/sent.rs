@@ -120,7 +120,9 @@ impl SentFiles {
             }
         }
 
-        contents.values_mut().for_each(|it| it.modified = None);
+        for content in contents.values_mut() {
+            content.modified = None;
+        }
         Ok(contents)
     }
 

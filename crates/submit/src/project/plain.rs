@@ -47,7 +47,10 @@ pub(super) fn plan(request: &JobRequest, files: &JobFiles<'_>) -> Result<Project
     let scan = &mut Scan::new(&judge)?;
 
     let mut set = placed_inputs(scan, &inputs.iter().collect::<Vec<_>>(), files, None)?;
-    executable.iter().for_each(|path| set.make_executable(path));
+    if let Some(path) = &executable {
+        set.make_executable(path);
+    }
+
     let mut plan = ProjectPlan::default();
     for (path, set) in [(&b""[..], set), (CHUNK_FILES_PATH, chunk_set(scan, files)?)] {
         plan.trees.push(PlannedTree {

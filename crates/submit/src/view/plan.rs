@@ -503,7 +503,9 @@ impl<'a> ViewPlanner<'a> {
             for directory in &part.directories {
                 self.scan.list(*directory);
             }
-            part.files.iter().for_each(|file| self.scan.show(*file));
+            for file in &part.files {
+                self.scan.show(*file);
+            }
         }
         fits
     }

@@ -184,7 +184,9 @@ impl LocalResults {
             written = written
                 .and_then(|()| connection.fetch_results(results, &root, known, &mut self.fetched));
         }
-        new.iter().for_each(|path| self.made.insert(path));
+        for path in &new {
+            self.made.insert(path);
+        }
         written?;
 
         if let Some(folder) = view
