@@ -351,26 +351,10 @@ fn masters() {
         BenchCluster::start(&["--masters", "3", "--workers", "1"]),
     ];
 
-    let array = format!("1-{PROCESSES}");
     let mut rounds = [Vec::new(), Vec::new()];
     for turn in 0..=TURNS {
         for (cluster, rounds) in clusters.iter().zip(&mut rounds) {
-            let mut zg = cluster.zg();
-            zg.args([
-                "submit",
-                "--array",
-                &array,
-                "--wait",
-                "--no-input",
-                "--",
-                "/bin/true",
-            ]);
-            let spent = bench::time(|| {
-                assert!(
-                    zg.status().expect("zg submit starts").success(),
-                    "the job failed"
-                )
-            });
+            let spent = bench::time(|| cluster.run_true(PROCESSES as usize));
             // The first turn is a warm-up.
             if turn > 0 {
                 rounds.push(spent);

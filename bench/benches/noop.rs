@@ -13,22 +13,6 @@ use bench::{BenchCluster, Pair};
 const SLOTS: usize = 2;
 const CHUNKS: usize = 4_000;
 
-fn run(cluster: &BenchCluster, chunks: usize) {
-    let array = format!("1-{chunks}");
-    let mut zg = cluster.zg();
-    zg.args([
-        "submit",
-        "--array",
-        &array,
-        "--wait",
-        "--no-input",
-        "--",
-        "/bin/true",
-    ]);
-    let status = zg.status().expect("zg submit starts");
-    assert!(status.success(), "the job failed: {status}");
-}
-
 /// std uses `posix_spawn` if nothing has to happen between fork and exec.
 fn spawn_loop(chunks: usize) {
     std::thread::scope(|scope| {
@@ -49,7 +33,7 @@ fn spawn_loop(chunks: usize) {
 fn main() {
     // Two workers would compete with each other. A machine has one worker with several slots.
     let cluster = BenchCluster::start(&["--phase", "1", "--workers", "1"]);
-    let pair = Pair::measure(|| spawn_loop(CHUNKS), || run(&cluster, CHUNKS));
+    let pair = Pair::measure(|| spawn_loop(CHUNKS), || cluster.run_true(CHUNKS));
     let per_second = |total: std::time::Duration| CHUNKS as f64 / total.as_secs_f64();
     println!("| | chunks/s | ratio |\n|---|---|---|");
     println!(
@@ -63,7 +47,7 @@ fn main() {
     );
     println!("\nslowest/fastest round of `zg submit`: {:.2}", pair.spread);
     let start = Instant::now();
-    run(&cluster, 1);
+    cluster.run_true(1);
     println!(
         "a single small job: {:.1} ms",
         start.elapsed().as_secs_f64() * 1e3

@@ -39,6 +39,16 @@ impl BenchCluster {
             .stdout(Stdio::null());
         zg
     }
+
+    /// Runs an array of `/bin/true` without a view, and waits for it.
+    pub fn run_true(&self, chunks: usize) {
+        let mut zg = self.zg();
+        zg.args(["submit", "--wait", "--no-input"]);
+        zg.args([&format!("--array=1-{chunks}"), "--", "/bin/true"]);
+
+        let status = zg.status().expect("zg submit starts");
+        assert!(status.success(), "the job failed: {status}");
+    }
 }
 
 /// The directory of this build's binaries. The benchmarks themselves are in its subdirectory
