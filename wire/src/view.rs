@@ -27,11 +27,12 @@ pub const ANSWERS_MAX: usize = 65_536;
 /// Names of files that usually hold secrets. `*` stands for any text, at one end.
 #[rustfmt::skip]
 const PRIVATE_NAMES: &[&str] = &[
-    ".env", ".env.*", "*.env", ".envrc", ".netrc", ".npmrc", ".pypirc", ".pgpass", ".Renviron",
+    ".env", ".env.*", ".env~", "*.env", ".envrc", ".netrc", ".npmrc", ".pypirc", ".pgpass", ".Renviron",
     ".git-credentials", "id_rsa*", "id_dsa*", "id_ecdsa*", "id_ed25519*", "*.pem", "*.key", "*.p12",
     "*.pfx", "*.jks", "*.keystore", "*.keytab", "*.kdbx", "*.tfstate", "token", ".token", "*.token",
     "credentials", "credentials.json", "credentials.toml", "kaggle.json", "client_secret*",
-    "secrets.json", "secrets.toml", "secrets.yaml", "secrets.yml",
+    "secrets.json", "secrets.toml", "secrets.yaml", "secrets.yml", "service-account.json",
+    "service_account.json",
 ];
 /// Endings that make such a name harmless.
 const PUBLIC_ENDINGS: [&str; 4] = [".pub", ".example", ".sample", ".template"];
@@ -87,7 +88,8 @@ pub enum Copying {
     Ready = 0,
     /// It asks for `ALL_FILES` first.
     AfterAsking = 1,
-    /// It cannot run the job, because parts of the project would be missing.
+    /// It cannot run the job, because parts of the project, or directories that the command names,
+    /// would be missing.
     Impossible = 2,
 }
 
