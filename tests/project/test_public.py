@@ -1,6 +1,7 @@
 """Public projects, each with the command of its own README and no option, against a local run.
 
-They are those of our survey that a package registry has. The machines have no network.
+They are those of our survey that a package registry has. Where it has only the tool, a short script
+stands for the project. The machines have no network.
 """
 
 import re
@@ -15,6 +16,33 @@ SACRED_EXAMPLE = """from sacred import Experiment
 experiment = Experiment()
 @experiment.automain
 def main(): print("Hello world!")
+"""
+MLFLOW_EXAMPLE = """import mlflow
+with mlflow.start_run() as run:
+    mlflow.log_metric("rmse", 0.5)
+print("commit", mlflow.get_run(run.info.run_id).data.tags["mlflow.source.git.commit"])
+"""
+ONNX_MODEL = "hf_hub_download('Xenova/all-MiniLM-L6-v2', 'onnx/model_quantized.onnx')"
+ONNX_EXAMPLE = f"""import numpy, onnxruntime
+from huggingface_hub import hf_hub_download
+session = onnxruntime.InferenceSession({ONNX_MODEL})
+ids = numpy.array([[101, 7592, 102]])
+inputs = dict(input_ids=ids, attention_mask=ids * 0 + 1, token_type_ids=ids * 0)
+print("vector", session.run(None, inputs)[0][0, 0, :3].round(3))
+"""
+SNAKEFILE = """BOOKS = glob_wildcards("data/{book}.txt").book
+rule all:
+    input: expand("statistics/{book}.data", book=BOOKS)
+rule count:
+    input: "data/{book}.txt"
+    output: "statistics/{book}.data"
+    shell: "tr ' ' '\\n' < {input} | sort | uniq -c > {output}"
+"""
+PLOT = """import hashlib, pathlib
+from matplotlib import pyplot
+pyplot.plot([len(path.read_text()) for path in sorted(pathlib.Path("data").iterdir())])
+pyplot.savefig("plot.png")
+print("plot", hashlib.md5(pathlib.Path("plot.png").read_bytes()).hexdigest())
 """
 
 
@@ -34,6 +62,20 @@ def clone(ann, name, version):
         "tar --no-same-owner -xf ../sdist/* --strip-components 1; rm -r ../sdist ../pip",
     )
     ann.ok(f"git init -q && echo .venv >> .gitignore && {COMMIT} && git tag {version}")
+
+
+def clone_from_debian(ann, name):
+    """Makes the folder a repository with the upstream source of a Debian package."""
+    apt = "apt-get -qq -o Dir::Etc::sourcelist=/dev/null -o Dir::Etc::sourceparts=$PWD"
+    apt += " -o Dir::State::lists=$PWD/lists -o Dir::Cache=$PWD/cache"
+    install(
+        ann,
+        "mkdir -p ../apt/lists/partial ../apt/cache; (cd ../apt; "
+        "sed 's/^Types: deb$/Types: deb-src/' /etc/apt/sources.list.d/debian.sources > a.sources; "
+        f"{apt} update; {apt} source --download-only {name}); "
+        "tar --no-same-owner -xf ../apt/*.orig.tar.* --strip-components 1; rm -r ../apt",
+    )
+    ann.ok(f"git init -q && {COMMIT}")
 
 
 def make_venv(ann, *packages):
@@ -146,3 +188,73 @@ def test_pixi_runs_a_program_of_its_environment(ann):
     ann.profile = "export PATH=~/.pixi/bin:$PATH; "
 
     compare(ann, "pixi run jq -n 6*7", r"^42")
+
+
+def test_cjson_runs_its_tests_with_make_and_with_ctest(ann):
+    clone_from_debian(ann, "cjson")
+
+    compare(ann, "make -B test", r'"name":.*')
+
+    ann.ok("make clean && cmake -B build && cmake --build build")
+    compare(ann, "ctest --test-dir build", r"100% tests passed.*")
+
+
+def test_samtools_reads_its_example(ann):
+    clone_from_debian(ann, "samtools")
+
+    compare(ann, "samtools view examples/toy.sam", r"r00\d.*")
+
+
+def test_r_loads_a_package_of_the_users_library(ann):
+    library = ann.ok("""Rscript -e 'cat(path.expand(Sys.getenv("R_LIBS_USER")))'""")
+    install(
+        ann,
+        f"apt-get -qq download r-cran-jsonlite; dpkg-deb -x *.deb deb; mkdir -p {library}; "
+        f"mv deb/usr/lib/R/site-library/* {library}; rm -r deb *.deb",
+    )
+    ann.write({"show.R": "cat(find.package('jsonlite'), jsonlite::toJSON(1:3), '\\n')\n"})
+
+    compare(ann, "Rscript show.R", rf"{library}/jsonlite \[1,2,3\]")
+
+
+def test_mlflow_records_the_commit_and_keeps_all_runs(ann):
+    ann.write({"train.py": MLFLOW_EXAMPLE, ".gitignore": ".venv\nmlruns\n"})
+    ann.ok(f"git init -q && {COMMIT}")
+    make_venv(ann, "mlflow-skinny==2.22.0", "setuptools<80")
+
+    compare(ann, "python train.py", r"commit \w{40}")
+    ann.ok("ls mlruns/0/*/metrics/rmse | wc -l", "3\n")
+
+
+def test_a_model_comes_from_the_cache_of_hugging_face(ann):
+    ann.write({"embed.py": ONNX_EXAMPLE})
+    make_venv(ann, "onnxruntime", "huggingface_hub<1")
+    install(ann, f'.venv/bin/python -c "from huggingface_hub import *; {ONNX_MODEL}"')
+    ann.profile += "export HF_HUB_OFFLINE=1; "
+
+    compare(ann, "python embed.py", r"vector .*")
+
+
+def test_snakemake_counts_words_and_a_conda_environment_plots_them(ann):
+    ann.write({"Snakefile": SNAKEFILE, "plot.py": PLOT, "data/a.txt": "a b a", "data/b.txt": "b"})
+    make_venv(ann, "snakemake==8.30.0")
+    install(ann, "micromamba create -q -y -p ~/conda -c conda-forge python=3.12 matplotlib-base")
+
+    compare(ann, "snakemake --cores 1 --forceall", r"3 of 3 steps")
+
+    ann.profile = "export CONDA_PREFIX=~/conda PATH=~/conda/bin:$PATH; "
+    compare(ann, "python plot.py", r"plot \w+")
+
+
+def test_a_chapter_imports_and_reads_from_the_directories_above_it(ann):
+    script = (
+        "import glob, sys, numpy\nsys.path.append('..')\nfrom common.functions import mean\n"
+        "print('means', [mean(numpy.loadtxt(it)) for it in sorted(glob.glob('../../data/*'))])\n"
+    )
+    ann.write({"book/ch01/run.py": script, "data/1.csv": "1\n3\n", "data/2.csv": "5\n7\n"})
+    ann.write({"book/common/functions.py": "def mean(values): return float(values.mean())\n"})
+    ann.ok("git init -q")
+    make_venv(ann, "numpy")
+    ann.profile += "cd book/ch01; "
+
+    compare(ann, "python run.py", r"means \[2.0, 6.0\]")

@@ -188,7 +188,7 @@ fn tools(arguments: &[&str]) -> Result {
 
 fn public(arguments: &[&str]) -> Result {
     setup::for_clusters()?;
-    setup::install(&["default-jre-headless", "npm"])?;
+    setup::install(&["cmake", "default-jre-headless", "npm", "samtools"])?;
     let python = setup::pytest()?;
 
     test::build()?;
