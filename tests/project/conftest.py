@@ -26,6 +26,8 @@ def pytest_generate_tests(metafunc):
         kinds = [kind for kind in KINDS if kind != "container"]
     elif metafunc.definition.path.name in ON_ALL_KINDS:
         kinds = list(KINDS)
+    elif metafunc.definition.path.name == "test_copies.py":
+        kinds = ["no_fuse", *COPYING_KINDS]
     elif metafunc.definition.name in ON_COPYING_KINDS:
         kinds = USUAL_KINDS + COPYING_KINDS
     else:

@@ -75,12 +75,14 @@ pub enum NodeContent {
 }
 
 /// What `View::to_tree` does with an entry.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CopyChoice {
+    /// Only for an entry whose content is known. Any other is left out.
     Copy,
-    /// It gets a placeholder, as if it were not stored.
-    Withhold,
-    /// It is left out, because something else takes its place.
+    /// It becomes an empty file or directory.
+    Empty,
+    /// It becomes a link with this target.
+    Link(PathBuf),
     Skip,
 }
 
@@ -249,17 +251,19 @@ impl<B: AsRef<[u8]>> View<B> {
     }
 
     /// Builds a plain tree of a directory, for a worker that cannot ask while a program runs.
-    ///
-    /// An entry whose content is unknown becomes a link to itself. So it is listed, and any use of it
-    /// fails with an error other than "no such file". `choose` gets the path of each other entry, and
-    /// the layer that has its content.
-    pub fn to_tree(&self, top: &ViewNode, choose: &dyn Fn(&Path, usize) -> CopyChoice) -> Vec<u8> {
+    /// `choose` gets the path of each entry, and the layer that has its content, if one does.
+    pub fn to_tree(
+        &self,
+        top: &ViewNode,
+        choose: &mut dyn FnMut(&Path, &Entry, Option<usize>) -> CopyChoice,
+    ) -> Vec<u8> {
         let mut to = TreeWriter::new(self.entry(top.first).modified());
         let mut stored = BTreeMap::new();
 
-        let mut open = VecDeque::from([(top.clone(), self.path(top.first), 0)]);
+        let mut open = VecDeque::from([(Some(top.clone()), self.path(top.first), 0)]);
         while let Some((directory, above, copy)) = open.pop_front() {
-            let mut children: Vec<_> = self.children(&directory, 0).collect();
+            let children = directory.iter().flat_map(|it| self.children(it, 0));
+            let mut children: Vec<_> = children.collect();
             children.sort_by_key(|(_, name, _)| *name);
 
             to.open_directory(copy);
@@ -267,24 +271,33 @@ impl<B: AsRef<[u8]>> View<B> {
                 let path = above.join(as_path(name));
                 let entry = self.entry(node.first);
                 let modified = entry.modified();
-                let NodeContent::Known(at) = self.content(&node) else {
-                    to.add_symlink(name, modified, name);
-                    continue;
+                let known = match self.content(&node) {
+                    NodeContent::Known(at) => Some(at),
+                    NodeContent::Pending | NodeContent::Denied | NodeContent::Changed => None,
                 };
 
-                match choose(&path, at.layer) {
-                    CopyChoice::Copy => {}
-                    CopyChoice::Withhold => {
-                        to.add_symlink(name, modified, name);
+                let at = match (choose(&path, entry, known.map(|at| at.layer)), known) {
+                    (CopyChoice::Copy, Some(at)) => at,
+                    (CopyChoice::Copy | CopyChoice::Skip, _) => continue,
+                    (CopyChoice::Link(target), _) => {
+                        to.add_symlink(name, modified, target.as_os_str().as_bytes());
                         continue;
                     }
-                    CopyChoice::Skip => continue,
-                }
+                    (CopyChoice::Empty, _) if entry.kind() == EntryKind::Directory => {
+                        open.push_back((None, path, to.add_directory(name, modified, 0o755)));
+                        continue;
+                    }
+                    (CopyChoice::Empty, _) => {
+                        let file = to.add_file(name, modified, 0o644, 0);
+                        to.set_content(file, crate::hash_bytes(b""), None);
+                        continue;
+                    }
+                };
 
                 match entry.kind() {
                     EntryKind::Directory => {
                         let copy = to.add_directory(name, modified, entry.mode());
-                        open.push_back((node, path, copy));
+                        open.push_back((Some(node), path, copy));
                     }
                     EntryKind::Symlink => {
                         to.add_symlink(name, modified, self.tree(at).target(self.entry(at)));

@@ -1,4 +1,5 @@
-//! The copier: a child of the slot process that makes the working directory equal to the inputs.
+//! The copier: a child of the slot process that makes the working directory, and the rest of a view,
+//! equal to the inputs.
 //!
 //! It takes the place of the overlay where that does not work. The directory may be empty, or as
 //! the previous chunk of the job has left it. A file that still has its stamp (`stamp.rs`) stays, so
@@ -8,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsString};
 use std::fs::{self, File, FileType, Metadata, Permissions};
-use std::io::{self, ErrorKind, PipeReader, Read, Seek, Write};
+use std::io::{self, ErrorKind, PipeReader, Read, Seek, SeekFrom, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
@@ -24,7 +25,8 @@ use wire::job::as_path;
 use crate::c_text::CText;
 use crate::child;
 use crate::credentials::Credentials;
-use crate::path::descriptor_path;
+use crate::path::{VIEW, descriptor_path, is_directory};
+use crate::placeholder::is_placeholder;
 use crate::protocol::{MESSAGE_SIZE_MAX, StartError};
 use crate::relocation::Relocation;
 use crate::stamp::Stamps;
@@ -40,7 +42,8 @@ const ATTRIBUTE_NAMES_SIZE_MAX: usize = 64 * 1024;
 /// The command to copy the inputs of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct CopyOrder {
-    /// The paths in the working directory at which this run has other inputs than the previous one.
+    /// The paths at which this run has other inputs than the previous one. They are relative to the
+    /// working directory, or absolute for the rest of the view.
     #[bilrost(tag(1), encoding(unpacked<CText>))]
     pub renewed: Vec<CString>,
     #[bilrost(2)]
@@ -51,6 +54,7 @@ pub struct CopyOrder {
 pub(crate) struct CopyFiles {
     /// The directory that programs see as `/zg`.
     pub(crate) slot: OwnedFd,
+    /// The directory of the inputs that corresponds to it.
     pub(crate) inputs: OwnedFd,
     pub(crate) stamps: File,
 }
@@ -115,7 +119,7 @@ impl Copier {
 /// A file that could not be copied.
 #[derive(Debug)]
 struct CopyError {
-    /// Relative to the working directory.
+    /// As in `CopyOrder::renewed`.
     path: PathBuf,
     source: io::Error,
 }
@@ -146,15 +150,21 @@ fn copy_inputs(order: &CopyOrder, files: &CopyFiles) -> Result<(), CopyError> {
 
     let renewed = order.renewed.iter().map(|path| as_path(path.as_bytes()));
     let mut mirror = Mirror {
-        // With the dot, the link to the descriptor is followed.
-        inputs: Path::new(&descriptor_path(&files.inputs)).join("."),
-        work: WORK.into(),
+        inputs: descriptor_path(&files.inputs).into(),
+        slot: ".".into(),
         renewed: renewed.collect(),
         relocation: order.relocation.as_ref(),
         old: Stamps::read(&files.stamps),
         new: Stamps::default(),
     };
     mirror.restore_directory(root)?;
+
+    let view = Path::new("/");
+    if is_directory(&mirror.input_of(view)) {
+        mirror.restore_directory(view)?;
+    } else {
+        remove_tree(&mirror.copy_of(view)).map_err(CopyError::at(view))?;
+    }
 
     let mut stamps = mirror.new;
     stamps
@@ -163,10 +173,11 @@ fn copy_inputs(order: &CopyOrder, files: &CopyFiles) -> Result<(), CopyError> {
         .map_err(CopyError::at(root))
 }
 
-/// Makes the directory `work` equal to `inputs`. The paths of its methods are relative to both.
+/// Makes directories in `slot` equal to those in `inputs`. Its methods take paths like those of
+/// `CopyOrder::renewed`.
 struct Mirror<'a> {
     inputs: PathBuf,
-    work: PathBuf,
+    slot: PathBuf,
     /// See `CopyOrder::renewed`.
     renewed: Vec<&'a Path>,
     relocation: Option<&'a Relocation>,
@@ -195,7 +206,7 @@ impl Mirror<'_> {
     /// entries of the input.
     fn clear_directory(&self, path: &Path) -> io::Result<BTreeMap<OsString, FileType>> {
         let mut entries = BTreeMap::new();
-        for entry in fs::read_dir(self.inputs.join(path))? {
+        for entry in fs::read_dir(self.input_of(path))? {
             let entry = entry?;
             entries.insert(entry.file_name(), entry.file_type()?);
         }
@@ -228,8 +239,8 @@ impl Mirror<'_> {
         let mut found = fs::symlink_metadata(&copy)?;
 
         if !self.is_intact(path, &found) {
-            let input = fs::symlink_metadata(self.inputs.join(path))?;
-            let is_root = path.as_os_str().is_empty();
+            let input = fs::symlink_metadata(self.input_of(path))?;
+            let is_root = path.parent().is_none();
             let mode = if is_root { WORK_MODE } else { input.mode() };
             set_directory_mode(CWD, &copy, mode)?;
             set_time(&copy, time_of(&input))?;
@@ -257,7 +268,7 @@ impl Mirror<'_> {
     }
 
     fn copy_file(&self, path: &Path, to: &Path) -> io::Result<()> {
-        let from = self.inputs.join(path);
+        let from = self.input_of(path);
         let input = fs::symlink_metadata(&from)?;
         if input.is_symlink() {
             symlink(fs::read_link(from)?, to)?;
@@ -271,7 +282,9 @@ impl Mirror<'_> {
         let mut options = File::options();
         let mut copy = options.write(true).create_new(true).mode(0o600).open(to)?;
         let mut time = time_of(&input);
-        if let Some(relocation) = self.relocation.filter(|it| it.covers(path, input.len())) {
+        if is_placeholder(&input) {
+            copy.set_len(from.seek(SeekFrom::End(0))?)?;
+        } else if let Some(relocation) = self.relocation.filter(|it| it.covers(path, input.len())) {
             let mut content = Vec::new();
             from.read_to_end(&mut content)?;
             let adapted = relocation.adapt(&content);
@@ -301,9 +314,21 @@ impl Mirror<'_> {
         !is_renewed && self.old.vouch_for(path.as_os_str().as_bytes(), copy)
     }
 
-    /// Has no slash at its end, with which a link would be followed.
+    fn input_of(&self, path: &Path) -> PathBuf {
+        self.inputs.join(place_of(path))
+    }
+
     fn copy_of(&self, path: &Path) -> PathBuf {
-        self.work.iter().chain(path).collect()
+        self.slot.join(place_of(path))
+    }
+}
+
+/// The place of a copy in the slot's `zg`. It has no slash at its end, with which a link would be
+/// followed.
+fn place_of(path: &Path) -> PathBuf {
+    match path.strip_prefix("/") {
+        Ok(inner) => Path::new(VIEW).iter().chain(inner).collect(),
+        Err(_) => Path::new(WORK).iter().chain(path).collect(),
     }
 }
 
@@ -362,7 +387,8 @@ mod tests {
                 stamps: Stamps::default(),
             };
             bench.run(
-                "mkdir -p in/data/deep in/empty in/locked; cd in; echo a > a; echo b > data/b
+                "mkdir -p in/data/deep in/empty in/locked inputs; ln -s ../in inputs/work
+                 cd in; echo a > a; echo b > data/b
                  echo c > data/deep/c; echo d > locked/d; ln -s data/b link
                  chmod 750 a; chmod 555 locked; chmod 755 .",
             );
@@ -379,8 +405,8 @@ mod tests {
 
         fn restore(&mut self, renewed: &[&str]) {
             let mut mirror = Mirror {
-                inputs: self.dir.path().join("in"),
-                work: self.dir.path().join("work"),
+                inputs: self.dir.path().join("inputs"),
+                slot: self.dir.path().to_owned(),
                 renewed: renewed.iter().map(Path::new).collect(),
                 relocation: None,
                 old: std::mem::take(&mut self.stamps),

@@ -38,6 +38,7 @@ pub mod outcome;
 pub mod overlay;
 mod pack;
 mod path;
+mod placeholder;
 pub mod process;
 mod process_tree;
 mod protocol;
@@ -63,6 +64,7 @@ pub use pack::{
     WorkingDirectory,
 };
 pub use path::{SLOT, SLOT_DIRECTORIES, VIEW};
+pub use placeholder::{PLACEHOLDER_MODE, PlaceholderOrder, TRAPS, TRAPS_LINK, UsedPlaceholder};
 pub use process_tree::{Ancestry, is_ending, origin_of};
 pub use protocol::{
     ENGINE_AWAY, NulByte, ShownDirectory, SlotCommand, SlotReport, SlotSettings, StartError,

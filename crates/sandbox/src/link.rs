@@ -72,6 +72,7 @@ impl SlotEvent {
             | SlotReport::Started { .. }
             | SlotReport::Joined { .. }
             | SlotReport::Interrupted { .. }
+            | SlotReport::Missed { .. }
             | SlotReport::Signaled => false,
             SlotReport::Exited { .. } | SlotReport::Failed { .. } | SlotReport::Packed { .. } => {
                 true
@@ -301,6 +302,7 @@ impl SlotLink {
                 | SlotReport::Joined { .. }
                 | SlotReport::Packed { .. }
                 | SlotReport::Interrupted { .. }
+                | SlotReport::Missed { .. }
                 | SlotReport::Signaled => (),
                 SlotReport::Exited { run, end, .. } => {
                     self.unfinished.remove(run);

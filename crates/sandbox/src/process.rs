@@ -40,6 +40,7 @@ use crate::host_file::ErrorFile;
 use crate::lease::{self, SlotLease};
 use crate::outcome::{RunEnd, Usage};
 use crate::pack::{self, PackOrder, PackScope};
+use crate::placeholder::PlaceholderWatch;
 use crate::process_tree::{self as tree, ProcessTree};
 use crate::protocol::{
     Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, StartProgram, first_frame, frame_size,
@@ -64,6 +65,9 @@ const PACKER_STOP_TIME_MAX: Duration = Duration::from_secs(10);
 /// process that the kernel kills may not be a child of this one, and the rest of the run must not
 /// continue without it.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Interval at which a run is checked for having used a placeholder.
+const PLACEHOLDER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Resource limits that programs inherit from this process. A program that runs as the same user
 /// can change the limits of this process, and with them those of later programs.
@@ -146,6 +150,7 @@ fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
     slot.report(&SlotReport::Ready);
     let served = slot.flush().and_then(|_| slot.serve());
     slot.kill_all();
+    slot.placeholders.end();
     slot.sandbox.close();
     served.map(|()| 0)
 }
@@ -228,6 +233,7 @@ struct SlotProcess {
     sandbox: Sandbox,
     streams: Streams,
     error_file: ErrorFile,
+    placeholders: PlaceholderWatch,
     all_cpus: CpuSet,
     /// A signal mask that blocks everything but SIGCHLD. It is in effect only while the loop waits,
     /// so that no child's exit is missed.
@@ -287,6 +293,7 @@ impl SlotProcess {
             sandbox,
             streams: Streams::new()?,
             error_file: ErrorFile::default(),
+            placeholders: PlaceholderWatch::default(),
             all_cpus: sched_getaffinity(None)?,
             waiting_mask: all_signals_but(Some(libc::SIGCHLD)),
             incoming,
@@ -344,6 +351,9 @@ impl SlotProcess {
             if checks_memory && self.has_run_out_of_memory() || self.streams.take_alarm() {
                 self.kill_all();
             }
+            if self.placeholders.is_active() && self.placeholders.check() {
+                self.kill_all();
+            }
             if self
                 .packer
                 .as_ref()
@@ -386,6 +396,7 @@ impl SlotProcess {
             (is_new, OUTPUT_DELAY),
             (has_delayed, STARTED_DELAY),
             (is_ending, grace::CHECK_INTERVAL),
+            (self.placeholders.is_active(), PLACEHOLDER_CHECK_INTERVAL),
             (checks_memory, MEMORY_CHECK_INTERVAL),
         ];
         timeouts
@@ -681,7 +692,10 @@ impl SlotProcess {
 
     fn report(&mut self, report: &SlotReport) {
         match report {
-            SlotReport::Ready | SlotReport::Started { .. } | SlotReport::Interrupted { .. } => (),
+            SlotReport::Ready
+            | SlotReport::Started { .. }
+            | SlotReport::Interrupted { .. }
+            | SlotReport::Missed { .. } => (),
             SlotReport::Exited { .. }
             | SlotReport::Failed { .. }
             | SlotReport::Joined { .. }

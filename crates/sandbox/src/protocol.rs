@@ -15,6 +15,7 @@ use crate::credentials::Credentials;
 use crate::namespace::NamespaceFiles;
 use crate::outcome::{RunEnd, Usage};
 use crate::pack::PackOrder;
+use crate::placeholder::{PlaceholderOrder, UsedPlaceholder};
 use crate::spawn::EXIT_CODE_NOT_STARTABLE;
 
 /// Maximum size of a frame in bytes. The kernel accepts at most 6 MiB of arguments and environment
@@ -171,10 +172,9 @@ pub struct StartProgram {
     /// The home directory in the entry of a user who exists only in the cluster.
     #[bilrost(tag(34), encoding(CText))]
     pub home: Option<CString>,
-    /// A directory below `/zg` that is made as the run's user before anything is shown, as a path
-    /// that the program sees.
-    #[bilrost(tag(35), encoding(CText))]
-    pub private_home: Option<CString>,
+    /// Set if the job's view is copied.
+    #[bilrost(35)]
+    pub placeholders: Option<PlaceholderOrder>,
 }
 
 /// A directory or file that programs see at an absolute path.
@@ -281,6 +281,12 @@ pub enum SlotReport {
     /// The run is killed, because its lease has ended and it cannot be frozen. `Exited` follows.
     #[bilrost(tag(8), message)]
     Interrupted { run: u64 },
+    /// The program has used a file that was not copied, and is killed. `Exited` follows.
+    #[bilrost(tag(9), message)]
+    Missed {
+        run: u64,
+        placeholder: UsedPlaceholder,
+    },
 }
 
 /// The reason why a program could not be started.
@@ -378,7 +384,7 @@ impl SlotCommand {
     }
 }
 
-choice_record!(SlotReport, 1 - 8);
+choice_record!(SlotReport, 1 - 9);
 
 impl SlotReport {
     /// Appends this report's frame.
@@ -456,7 +462,12 @@ mod tests {
             machine_overlay: Some(string(b"/w/view/0")),
             work_inputs: Some(string(b"view/home/ann/p")),
             home: Some(string(b"/home/ann")),
-            private_home: Some(string(b"/zg/view/home/ann")),
+            placeholders: Some(PlaceholderOrder {
+                zg: string(b"/zg"),
+                trap_count: 3,
+                watched: vec![string(b"work/data")],
+                siblings: Some(string(b"view/home/ann")),
+            }),
         }
     }
 

@@ -143,7 +143,6 @@ pub(crate) struct Sandbox {
 struct SandboxMounts {
     inputs: Option<CString>,
     work_inputs: Option<CString>,
-    private_home: Option<CString>,
     has_copies: bool,
     program: Option<CString>,
     previous: Option<CString>,
@@ -331,9 +330,6 @@ impl Sandbox {
                 self.mount_overlay(inputs, at)?;
                 self.machine_overlay = Some(at.to_owned());
             }
-            if let Some(home) = &start.private_home {
-                fs::create_dir_all(as_path(home.to_bytes()))?;
-            }
             return Ok(());
         }
 
@@ -348,7 +344,6 @@ impl Sandbox {
         let mounts = SandboxMounts {
             inputs: start.inputs.clone(),
             work_inputs: start.work_inputs.clone(),
-            private_home: start.private_home.clone(),
             has_copies: start.copy.is_some(),
             program: start.program_directory.clone(),
             previous: start.previous.clone(),
@@ -577,10 +572,10 @@ impl Sandbox {
     pub(crate) fn open_for_copier(&mut self, inputs: &CStr) -> io::Result<CopyFiles> {
         self.hide()?;
 
-        let work = self.host_path(&with_suffix(inputs, b"/work"));
+        let inputs = self.host_path(inputs);
         Ok(CopyFiles {
             slot: open_path(&self.on_host(&self.slot.join("zg")))?,
-            inputs: open_path(as_path(work.to_bytes()))?,
+            inputs: open_path(as_path(inputs.to_bytes()))?,
             stamps: self.open_stamps()?,
         })
     }
@@ -671,8 +666,4 @@ fn below_tmp(path: &Path) -> Option<&Path> {
 
 fn c_path(path: &Path) -> CString {
     CString::new(path.as_os_str().as_bytes()).expect("paths contain no NUL")
-}
-
-fn with_suffix(path: &CStr, suffix: &[u8]) -> CString {
-    CString::new([path.to_bytes(), suffix].concat()).expect("both contain no NUL")
 }

@@ -43,7 +43,7 @@ impl Stamp {
     }
 }
 
-/// The stamps of the copies in a working directory, by their relative paths.
+/// The stamps of the copies in a slot, by paths like those of `CopyOrder::renewed`.
 #[derive(Debug, Default, Message)]
 pub(crate) struct Stamps {
     #[bilrost(tag(1), encoding(map<plainbytes, general>))]

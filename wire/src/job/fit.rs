@@ -14,8 +14,9 @@ use crate::{AccountId, Duration, NodeId, NodeName, Resources, WallTime};
 pub const WAIT_HINT: &str = "; to wait for one, use --wait-for-workers";
 
 /// What to do about a view that cannot be copied.
-pub const COPY_HINT: &str = "without one, the whole project is copied, and this one has large or \
-                             private files: send them with --input, or list them in .zgignore";
+pub const COPY_HINT: &str = "without one, a job's files are copied, and this one has some that are \
+                             large, private or outside the project: send them with --input, or \
+                             list them in .zgignore";
 
 /// What each chunk of a job needs from a worker. Many jobs have the same shape. Shapes are ordered
 /// by their CPUs first.

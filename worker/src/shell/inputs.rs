@@ -4,6 +4,7 @@
 //! run before it starts. The contents of mounted files are fetched when a program reads them.
 
 pub(super) mod cache;
+pub(super) mod copied_view;
 mod copy_size;
 mod deleted;
 mod input_tree;

@@ -10,7 +10,7 @@ pub(super) mod gpus;
 pub(super) mod images;
 pub(super) mod isolation;
 mod life;
-mod places;
+pub(super) mod places;
 pub(super) mod program;
 pub(super) mod runtime;
 mod sessions;

@@ -136,6 +136,11 @@ impl<'a> Finder<'a, '_> {
                 return false;
             }
             Ok(Some(entry)) if self.leftovers.contains(area, name, entry.kind) => return false,
+            Ok(Some(_)) if self.leftovers.is_placeholder(area, name) => {
+                let why = "it is the file of another row, which this worker has not copied";
+                self.manifest.leave_out(name, why);
+                return false;
+            }
             Ok(Some(entry)) => FoundOutput {
                 entry,
                 area,

@@ -15,6 +15,7 @@ use wire::limit::MIB;
 use super::area::Area;
 use super::manifest::components;
 use super::{PackOrder, ViewAreas, check_time};
+use crate::placeholder::is_placeholder;
 
 pub(super) const PYTHON_CACHE: &str = "__pycache__";
 
@@ -51,6 +52,22 @@ impl<'a> Leftovers<'a> {
         let is_unchanged =
             |inputs| kind == EntryKind::File && is_same_file(area, inputs, name).unwrap_or(false);
         is_cache || self.is_object(area, name) || work.inputs.as_ref().is_some_and(is_unchanged)
+    }
+
+    /// True for a placeholder under any name, and for whatever has taken the place of one.
+    pub(super) fn is_placeholder(&self, area: &Area, name: &[u8]) -> bool {
+        if !self
+            .order
+            .view
+            .as_ref()
+            .is_some_and(|it| it.has_sparse_files)
+        {
+            return false;
+        }
+
+        let inputs = self.work_area(area).and_then(|work| work.inputs.as_ref());
+        let mut areas = inputs.into_iter().chain([area]);
+        areas.any(|area| area.metadata(name).is_ok_and(|it| is_placeholder(&it)))
     }
 
     fn is_object(&self, area: &Area, name: &[u8]) -> bool {
@@ -103,6 +120,10 @@ pub(super) fn is_same_file(work: &Area, inputs: &Area, name: &[u8]) -> io::Resul
     if describe(work)? != describe(inputs)? {
         return Ok(false);
     }
+    if is_placeholder(&inputs.metadata(name)?) {
+        return Ok(true);
+    }
+
     let open = |area: &Area| {
         area.open_file(name)
             .map(|file| BufReader::with_capacity(MIB, file))

@@ -37,6 +37,9 @@ pub struct ViewAreas {
     /// The paths at which a sandbox has shown parts of the view.
     #[bilrost(tag(4), encoding(unpacked<CText>))]
     pub roots: Vec<CString>,
+    /// True if the files of other rows are placeholders.
+    #[bilrost(5)]
+    pub has_sparse_files: bool,
 }
 
 /// A directory of the slot that has the changes to a directory of the view.

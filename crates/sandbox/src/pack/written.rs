@@ -67,7 +67,9 @@ impl WrittenAreas {
         }
         area.changes.prefix = prefix;
 
-        if let Some((stamps, inner)) = stamps.zip(place.strip_prefix("work").ok()) {
+        if let Some(stamps) = stamps {
+            // The rest of the view is copied as a whole, and its stamps have absolute paths.
+            let inner = place.strip_prefix("work").unwrap_or(Path::new("/"));
             let relocation = order.relocation.as_ref();
             let deleted = unlist_unchanged(&mut area, inner, stamps, relocation);
             self.deleted.extend(deleted);

@@ -3,7 +3,6 @@
 //! A job chooses these paths and all links in its files, and this process is privileged. So it
 //! follows no link to a source, and opens a shared directory of the machine as the job's user.
 
-use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -28,11 +27,6 @@ impl Sandbox {
         mounts: &SandboxMounts,
         user: Option<&Credentials>,
     ) -> io::Result<()> {
-        if let Some(home) = &mounts.private_home {
-            let _acting = AsUser::of(user)?;
-            fs::create_dir_all(as_path(home.to_bytes()))?;
-        }
-
         // A mount may cover the source of a later one.
         let mut sources = Vec::new();
         for shown in &mounts.shown {
@@ -44,14 +38,10 @@ impl Sandbox {
         let mut own = OwnDirectories::new();
         for (shown, source) in mounts.shown.iter().zip(sources) {
             let at = as_path(shown.at.to_bytes());
-            let mount = PointKind::of(&source)
+            point_kind(&source)
                 .and_then(|kind| self.make_point(at, kind, mounts.host_tmp, &mut own, user))
                 .and_then(|point| self.mount_source(shown, &source, &point))
                 .map_err(failed(shown))?;
-
-            if mounts.private_home.as_ref() == Some(&shown.source) {
-                own.push((at.to_owned(), mount));
-            }
         }
         Ok(())
     }
@@ -70,7 +60,7 @@ impl Sandbox {
         for (shown, source) in mounts.shown.iter().zip(sources) {
             let at = as_path(shown.at.to_bytes());
             if !of_run.iter().any(|outer| at.starts_with(outer)) {
-                PointKind::of(source)
+                point_kind(source)
                     .and_then(|kind| self.make_point(at, kind, false, &mut Vec::new(), user))
                     .map_err(failed(shown))?;
                 of_run.push(at);
@@ -94,7 +84,7 @@ impl Sandbox {
             Some(files) => InputDirectory::open(&self.host_path(files))?
                 .open_below(&shown.source, OFlags::PATH),
             None => {
-                let flags = OFlags::PATH | OFlags::CLOEXEC;
+                let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                 openat2(CWD, source, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)
             }
         };
@@ -163,15 +153,23 @@ impl Sandbox {
         shown: &ShownDirectory,
         source: &OwnedFd,
         point: &OwnedFd,
-    ) -> io::Result<OwnedFd> {
+    ) -> io::Result<()> {
         let mount = mount_point::bind(source, point)?;
         self.mounted.push(mount.try_clone()?);
 
         if shown.files.is_some() && !fstatvfs(&mount)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
             mount_point::set_writable(&mount, false)?;
         }
-        Ok(mount)
+        Ok(())
     }
+}
+
+/// A link is mounted like a file. It is the placeholder of a root that was not listed.
+fn point_kind(source: &OwnedFd) -> io::Result<PointKind> {
+    Ok(match PointKind::of(source)? {
+        PointKind::Directory => PointKind::Directory,
+        PointKind::File | PointKind::Link => PointKind::File,
+    })
 }
 
 fn failed(shown: &ShownDirectory) -> impl Fn(io::Error) -> io::Error {

@@ -295,6 +295,17 @@ impl<'a> Scan<'a> {
         }
     }
 
+    /// True if nothing in or below this entry is left to a question.
+    pub(super) fn is_complete(&self, id: EntryId) -> bool {
+        let entry = &self[id];
+        if entry.can_be_listed() {
+            entry.is_present && entry.children.values().all(|it| self.is_complete(*it))
+        } else {
+            let has_bytes = entry.metadata.is_file() && entry.metadata.len() > 0;
+            entry.is_present || entry.is_hidden || !has_bytes
+        }
+    }
+
     /// Builds `count` layers. The last has the entries that no other has. `is_outside` is true for a
     /// directory that only leads to the view.
     pub(super) fn to_layers(

@@ -52,8 +52,8 @@ pub fn line_of_copies(nodes: &[NodeRecord], worker: NodeId) -> Option<String> {
     let name = node.full_name();
     node.kind().copies_views.then(|| {
         format!(
-            "worker {name} cannot mount your files, so chunks there had only the project and its \
-             environments, and the rest of your home was missing. See: zg node info {name}"
+            "worker {name} cannot mount your files, so chunks there had copies of what was stored, \
+             and the rest of your home was missing. See: zg node info {name}"
         )
     })
 }

@@ -4,7 +4,7 @@ use content::{Fetching, NeededData, Wanted};
 use wire::tree::Tree;
 
 use super::layout::InputLayout;
-use super::stage::{InputFile, Stager, spend};
+use super::stage::{InputFile, StagedJob, Stager, spend};
 use crate::shell::runs::isolation::{Isolation, WorkLayer};
 use crate::supply::InputError;
 
@@ -12,19 +12,20 @@ use crate::supply::InputError;
 const DISK_BLOCK_SIZE: u64 = 4096;
 
 impl Stager {
-    /// Bytes that each slot needs for a copy of the inputs in the working directory.
+    /// Bytes that each slot needs for a copy of the inputs.
     pub(super) fn copy_size(
         &self,
         layout: &InputLayout,
+        staged: &StagedJob,
         isolation: Isolation,
     ) -> Result<u64, InputError> {
-        let has_reflinks = self.context.has_reflinks && self.mount_for(isolation).is_none();
+        let has_reflinks = self.context.has_reflinks && staged.is_written;
         if isolation.layer != WorkLayer::Copies || has_reflinks {
             return Ok(0);
         }
 
         let mut total = 0_u64;
-        for (_, input) in layout.in_work() {
+        for (_, input) in layout.in_slot() {
             let lengths = self.lengths_in(input);
             for length in lengths.map_err(|error| error.about(input.address))? {
                 let blocks = length.div_ceil(DISK_BLOCK_SIZE).max(1);

@@ -270,6 +270,10 @@ impl Stager {
         }
 
         key.add("tree", &[&input.path]);
+        for file in &input.sparse_files {
+            key.add("sparse", &[&file.length.to_le_bytes()]);
+        }
+
         let decode = |bytes| Tree::decode(bytes).map_err(|error| error.to_string());
         let bytes = self.read_tree(input)?;
         let Some(listing) = Listing::decode(input.address.file, &bytes).transpose()? else {

@@ -10,10 +10,11 @@ use wire::job::{
 use wire::tree::{Entry, EntryKind, EntryTime, Tree};
 use wire::{FileAddress, FileId, bytes_text};
 
+use super::copied_view::{ViewCopier, input_path};
 use super::stage::{InputFile, StagedJob, Stager};
 use crate::core::JobDetails;
 use crate::mount::PublishedInput;
-use crate::shell::directory::{WORK_PLACE, place_of};
+use crate::shell::directory::{VIEW_PLACE, WORK_PLACE, place_of};
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::isolation::{Isolation, ViewMode};
 use crate::supply::InputError;
@@ -53,6 +54,13 @@ impl InputLayout {
             .chain(&project.folder);
         directories.extend(paths.map(|path| [ROOT_PATH, path].concat()));
 
+        if let Some(view) = project.view.as_ref().filter(|_| isolation.has_sandbox()) {
+            let built = project.mounts.iter();
+            let built = built.filter(|it| it.kind == MountKind::Prefix);
+            let in_view = built.filter(|it| view.root_of(it.path()).is_some());
+            directories.extend(in_view.map(|it| input_path(view, it.path())));
+        }
+
         // A mount may be a single file.
         let is_file = |path: &Vec<u8>| {
             layout
@@ -72,6 +80,16 @@ impl InputLayout {
                 .ok()?;
             Some((inner.as_os_str().as_bytes(), input))
         })
+    }
+
+    /// The inputs that a slot copies if it has no overlay. Those of the working directory come with
+    /// their paths in there, and those of the rest of the view with absolute ones.
+    pub(super) fn in_slot(&self) -> impl Iterator<Item = (&[u8], &InputFile)> {
+        let in_view = self.files.iter().filter_map(|input| {
+            let path = input.path.strip_prefix(VIEW_PLACE)?;
+            Some((if path.is_empty() { b"/" } else { path }, input))
+        });
+        self.in_work().chain(in_view)
     }
 }
 
@@ -119,10 +137,12 @@ impl Stager {
             return Ok((InputLayout::new(job, files, isolation), staged));
         };
 
-        let view = self.stage_view(job, spec, isolation)?;
+        let mut view = self.stage_view(job, spec, isolation)?;
         view.place_all(job, isolation, &mut files)?;
         if isolation.view == Some(ViewMode::Copied) {
-            files.splice(..0, view.copied_inputs(job)?);
+            let (inputs, copied) = ViewCopier::copy(&view, job, isolation)?;
+            files.splice(..0, inputs);
+            view.copied = Some(copied);
         }
 
         let mut layout = InputLayout::new(job, files, isolation);
@@ -263,6 +283,7 @@ pub(super) fn stored_input(job: &JobDetails, position: usize) -> InputFile {
             is_tree: input.is_tree,
             tree: None,
             content: None,
+            sparse_files: Vec::new(),
         },
         // A request in the original protocol (see doc/by-hand.md) has no file names.
         None => InputFile::new(

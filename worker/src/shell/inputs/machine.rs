@@ -17,8 +17,8 @@ pub(crate) enum Unfit {
     )]
     OtherFile(PathBuf),
     #[error(
-        "its file {} names {}, but this worker has no sandbox, so the folder is at another path. \
-         Use paths relative to the folder, or list that file in .zgignore",
+        "its file {} names {}, but this worker has no sandbox, so that is at another path. \
+         Use paths relative to the folder or to $HOME, or list that file in .zgignore",
         file.display(),
         folder.display()
     )]

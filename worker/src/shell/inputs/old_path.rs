@@ -2,8 +2,8 @@
 //! no sandbox.
 //!
 //! A program that follows such a path finds nothing, or the worker's own version of the project,
-//! and what it writes there is no result. So none of the user's text files may name it. They are
-//! never changed; only environments are (`crates/sandbox/src/relocation.rs`).
+//! and what it writes there is no result. So none of the user's text files may name it, nor her
+//! home if the machine does not have that. They are never changed; only environments are (`crates/sandbox/src/relocation.rs`).
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -12,6 +12,7 @@ use content::Wanted;
 use sandbox::relocation::{TEXT_SIZE_MAX, is_text, names_path};
 use wire::job::{Project, STDIN_PATH, as_path};
 use wire::tree::Tree;
+use wire::view::JobView;
 
 use super::layout::InputLayout;
 use super::machine::Unfit;
@@ -58,11 +59,14 @@ impl Stager {
         // Git's logs name paths, but no program opens them because of that.
         files.retain(|file| !file.path.starts_with(".git/logs"));
 
+        let home = project.view.as_ref().and_then(JobView::home);
+        let absent_home = home.filter(|home| !home.is_dir());
+
         for file in files {
             let mut content = Vec::new();
             self.copy_range(file.stored, file.offset, file.length, &mut content)?;
 
-            let mut folders = project.folder_paths();
+            let mut folders = project.folder_paths().chain(absent_home);
             let named = folders.find(|it| names_path(&content, it.as_os_str().as_bytes()));
             if let Some(folder) = named.filter(|_| is_text(&content)) {
                 return Ok(Some(Unfit::NamesFolder {

@@ -356,6 +356,7 @@ impl InputFile {
             is_tree: false,
             tree,
             content: None,
+            sparse_files: Vec::new(),
         }
     }
 

@@ -24,6 +24,7 @@ use wire::view::Copying;
 use wire::{Duration, FileAddress, FileId, Hash, JobId};
 
 use super::cache::Cache;
+use super::copied_view::{CopiedView, SparseFile};
 use super::keys::JobKeys;
 use super::layout::InputLayout;
 use super::machine::{self, Unfit};
@@ -110,6 +111,10 @@ pub(crate) struct StagedJob {
 impl StagedJob {
     pub(crate) fn mounted_view(&self) -> Option<&Arc<MountedView>> {
         self.view.as_ref()?.mounted.as_ref()
+    }
+
+    pub(crate) fn copied_view(&self) -> Option<&CopiedView> {
+        self.view.as_ref()?.copied.as_ref()
     }
 
     fn unfit(why: Unfit) -> Self {
@@ -236,6 +241,8 @@ pub(crate) struct InputFile {
     pub(crate) tree: Option<Vec<u8>>,
     /// Hash of the bytes that the program sees, if a tree or a result has it.
     pub(crate) content: Option<Hash>,
+    /// The files of a tree that are placeholders.
+    pub(crate) sparse_files: Vec<SparseFile>,
 }
 
 impl Stager {
@@ -280,8 +287,11 @@ impl Stager {
             return Ok(StagedJob::unfit(why));
         }
 
-        staged.is_written = self.mount_for(isolation).is_none();
-        staged.copy_size = self.copy_size(&layout, isolation)?;
+        // The mount of a user is in a namespace which only sandboxes enter, and it has no sparse files.
+        let can_enter = isolation.is_confined() || geteuid().is_root();
+        let has_sparse_files = staged.copied_view().is_some_and(CopiedView::withholds_rows);
+        staged.is_written = self.context.mount.is_none() || !can_enter || has_sparse_files;
+        staged.copy_size = self.copy_size(&layout, &staged, isolation)?;
         staged.shared_inputs = self.show(job, layout, &staged, isolation, None)?;
         self.check_room_for_copy(staged.copy_size)?;
 
@@ -323,8 +333,8 @@ impl Stager {
                 return Err(InputError::lasting(why));
             }
 
-            run.own_paths = layout.in_work().map(|(path, _)| path.to_vec()).collect();
-            run.own_copy_size = self.copy_size(&layout, isolation)?;
+            run.own_paths = layout.in_slot().map(|(path, _)| path.to_vec()).collect();
+            run.own_copy_size = self.copy_size(&layout, &run.staged, isolation)?;
             let base = Some(run.job.id);
             let shared = self.show(&run.job, layout, &run.staged, isolation, base)?;
             run.shared_inputs.extend(shared);
@@ -353,12 +363,6 @@ impl Stager {
         Ok(run)
     }
 
-    /// The mount, if such runs can use it. That of a user is in a namespace which only sandboxes enter.
-    pub(super) fn mount_for(&self, isolation: Isolation) -> Option<&Arc<Mount>> {
-        let mount = self.context.mount.as_ref();
-        mount.filter(|_| isolation.is_confined() || geteuid().is_root())
-    }
-
     /// Makes inputs available under the id `self.job`, on top of those of `base`. Returns their
     /// state if programs could change them.
     fn show(
@@ -377,9 +381,9 @@ impl Stager {
             input.modified.get_or_insert(staged.modified);
         }
 
-        if let Some(mount) = self.mount_for(isolation) {
+        if let Some(mount) = self.context.mount.as_ref().filter(|_| !staged.is_written) {
             if isolation.layer == WorkLayer::Copies {
-                self.fetch_ahead(layout.in_work().map(|(_, input)| input))?;
+                self.fetch_ahead(layout.in_slot().map(|(_, input)| input))?;
             }
             self.publish(job, layout, base, mount)?;
             return Ok(None);

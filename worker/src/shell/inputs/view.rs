@@ -1,4 +1,4 @@
-//! Stages the view of a job: mounts it, or turns it into plain inputs where that is not possible.
+//! Stages the view of a job, and finds the places of its other inputs in it.
 
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use content::view::{CopyChoice, Found, NodeContent, View};
-use sandbox::VIEW;
+use content::view::{CopyChoice, Found, LayerEntry, NodeContent, View, ViewNode};
 use wire::job::{MountKind, ROOT_PATH, WORK_DIRECTORY, as_path, check_path};
 use wire::query::AskView;
 use wire::view::{ALL_FILES, Copying, JobView, ROWS_LAYER_PATH};
 use wire::{EntryKind, FileAddress, FileId};
 
+use super::copied_view::{CopiedView, input_path};
 use super::layout::{part_of, stored_input};
 use super::stage::{InputFile, Stager, StagingContext};
 use crate::core::{Disturbance, JobDetails};
@@ -21,7 +21,7 @@ use crate::mount::{
     FetchedNews, InputKind, InputTree, MountedView, PATIENCE_MIN, PublishedInput, TreeBytes,
     ViewSource,
 };
-use crate::shell::directory::{WORK_PLACE, place_of};
+use crate::shell::directory::{VIEW_PLACE, WORK_PLACE, place_of};
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::isolation::{Isolation, ViewMode, place_in_view};
 use crate::supply::InputError;
@@ -32,14 +32,15 @@ const WAIT: Duration = Duration::from_millis(25);
 
 #[derive(Debug)]
 pub(super) struct StagedView {
-    spec: JobView,
+    pub(super) spec: JobView,
     /// The job's own layers and, for a copy, the answers.
     layers: Vec<Arc<InputTree>>,
-    view: View<TreeBytes>,
+    pub(super) view: View<TreeBytes>,
     /// The position of the layer at `ROWS_LAYER_PATH`.
-    rows_layer: Option<usize>,
+    pub(super) rows_layer: Option<usize>,
     /// `None` if it is copied.
     pub(super) mounted: Option<Arc<MountedView>>,
+    pub(super) copied: Option<CopiedView>,
 }
 
 /// Asks for one job, on any thread.
@@ -100,6 +101,7 @@ impl Stager {
             view,
             rows_layer,
             mounted,
+            copied: None,
         };
         staged.check()?;
         Ok(staged)
@@ -187,7 +189,7 @@ impl StagedView {
         Some(self.view.entry(self.view.find(path).node()?.first).kind())
     }
 
-    fn resolve(&self, path: &Path) -> PathBuf {
+    pub(super) fn resolve(&self, path: &Path) -> PathBuf {
         let roots = self.spec.roots.iter().filter(|root| root.path != root.real);
         let aliases: BTreeMap<&Path, &Path> = roots
             .map(|root| (as_path(&root.path), as_path(&root.real)))
@@ -198,7 +200,7 @@ impl StagedView {
     /// The input that shows the view. `None` if it is copied.
     pub(super) fn published(&self, isolation: Isolation) -> Option<PublishedInput> {
         let (place, path) = match isolation.view? {
-            ViewMode::Whole => (Path::new("zg").join(VIEW), Path::new("/")),
+            ViewMode::Whole => (as_path(VIEW_PLACE).to_owned(), Path::new("/")),
             ViewMode::Folder => (as_path(WORK_PLACE).to_owned(), self.spec.folder()?),
             ViewMode::Copied => return None,
         };
@@ -285,55 +287,39 @@ impl StagedView {
             .into_encoded_bytes())
     }
 
-    /// The folder and the mounts as plain inputs. The files of rows are withheld.
-    pub(super) fn copied_inputs(&self, job: &JobDetails) -> Result<Vec<InputFile>, InputError> {
-        let mounts = job.spec.project.mounts.iter();
-        let software: Vec<&Path> = mounts
-            .filter(|mount| mount.kind == MountKind::Software)
-            .map(|mount| mount.path())
-            .collect();
-        let choose = |path: &Path, layer| match () {
-            () if software.contains(&path) => CopyChoice::Skip,
-            () if Some(layer) == self.rows_layer => CopyChoice::Withhold,
-            () => CopyChoice::Copy,
-        };
-
-        let mut inputs = Vec::new();
-        if let Some(folder) = self.spec.folder().and_then(|it| self.view.find(it).node()) {
-            let tree = self.view.to_tree(&folder, &choose);
-            inputs.push(InputFile::of_tree(tree, WORK_PLACE.to_vec()));
-        }
-
-        for path in &software {
-            let place = [ROOT_PATH, path.as_os_str().as_bytes()].concat();
-            inputs.push(self.input_at(path, place, self.rows_layer)?);
-        }
-        Ok(inputs)
+    /// Bytes of the files of all rows.
+    pub(super) fn size_of_rows(&self) -> u64 {
+        let layer = self.rows_layer.map(|layer| self.layers[layer].tree());
+        let entries = layer.iter().flat_map(|tree| tree.entries());
+        let stored = entries.filter(|entry| entry.place().is_some());
+        stored.fold(0, |sum, entry| sum.saturating_add(entry.length()))
     }
 
-    /// Makes an input of the file or directory that a path leads to, without the files of the
-    /// `withheld` layer.
-    fn input_at(
-        &self,
-        path: &Path,
-        place: Vec<u8>,
-        withheld: Option<usize>,
-    ) -> Result<InputFile, InputError> {
-        let unsent = || format!("'{}' was not sent with the job", path.display());
+    /// Finds what a path leads to, and the entry that has its content.
+    pub(super) fn find_stored(&self, path: &Path) -> Result<(ViewNode, LayerEntry), InputError> {
         let node = self.view.find(&self.resolve(path)).node();
-        let node = node.ok_or_else(unsent)?;
-        let NodeContent::Known(at) = self.view.content(&node) else {
-            return Err(unsent().into());
-        };
-
-        if self.view.entry(at).kind() != EntryKind::Directory {
-            return Ok(part_of(self.view.tree(at), at.position, place).ok_or_else(unsent)?);
+        let node = node.ok_or_else(|| unsent(path))?;
+        match self.view.content(&node) {
+            NodeContent::Known(at) => Ok((node, at)),
+            NodeContent::Pending | NodeContent::Denied | NodeContent::Changed => Err(unsent(path)),
         }
-        let choose = |_: &Path, layer| match withheld {
-            Some(withheld) if withheld == layer => CopyChoice::Withhold,
-            Some(_) | None => CopyChoice::Copy,
-        };
-        Ok(InputFile::of_tree(self.view.to_tree(&node, &choose), place))
+    }
+
+    /// Makes an input of the file or directory that a path leads to. All of it must be stored.
+    pub(super) fn input_at(&self, path: &Path, place: Vec<u8>) -> Result<InputFile, InputError> {
+        let (node, at) = self.find_stored(path)?;
+        if self.view.entry(at).kind() != EntryKind::Directory {
+            return part_of(self.view.tree(at), at.position, place).ok_or_else(|| unsent(path));
+        }
+
+        let mut missing = None;
+        let tree = self.view.to_tree(&node, &mut |path, _, layer| {
+            if layer.is_none() {
+                missing = Some(unsent(path));
+            }
+            CopyChoice::Copy
+        });
+        missing.map_or(Ok(InputFile::of_tree(tree, place)), Err)
     }
 
     /// Adds the files of a run's row to its other `inputs`, and moves all to their places.
@@ -352,12 +338,16 @@ impl StagedView {
             if let Some(to) = &wanted.to {
                 let to = run.values().argument(to);
                 check_path(&to).map_err(InputError::lasting)?;
-                inputs.push(self.input_at(&path, place_of(&to), None)?);
+                inputs.push(self.input_at(&path, place_of(&to))?);
             }
 
-            if isolation.view == Some(ViewMode::Copied) {
-                for place in self.copied_places(run, &path, wanted.to.as_deref()) {
-                    at_own_paths.push(self.input_at(&path, place, None)?);
+            if self.copied.as_ref().is_some_and(CopiedView::withholds_rows) {
+                let place = input_path(&self.spec, &self.resolve(&path));
+                at_own_paths.push(self.input_at(&path, place)?);
+            }
+            if wanted.to.is_none() && !isolation.is_confined() {
+                for place in self.machine_places(run, &path) {
+                    at_own_paths.push(self.input_at(&path, place)?);
                 }
             }
         }
@@ -367,20 +357,12 @@ impl StagedView {
         Ok(())
     }
 
-    /// The places at which a copying worker shows a file of a row: its real path, and the typed one
-    /// if that has a mount. A file with another name `to` is shown only inside the folder.
-    fn copied_places(&self, run: &ChunkRun, typed: &Path, to: Option<&[u8]>) -> Vec<Vec<u8>> {
+    /// The paths outside the folder at which a program without a sandbox expects a file of its row:
+    /// the real one and the typed one. See `unconfined.rs`.
+    fn machine_places(&self, run: &ChunkRun, typed: &Path) -> Vec<Vec<u8>> {
         let real = self.resolve(typed);
-        let inner = self.spec.folder().and_then(|it| real.strip_prefix(it).ok());
-        let in_folder = inner.map(|inner| as_path(WORK_PLACE).join(inner));
-        let mut places: Vec<Vec<u8>> = in_folder
-            .into_iter()
-            .map(|place| place.into_os_string().into_encoded_bytes())
-            .collect();
-        if to.is_some() {
-            return places;
-        }
 
+        let mut places = Vec::new();
         let mounts = &run.job.spec.project.mounts;
         let typed = wire::job::without_dots(typed);
         for path in [&real, &typed] {
@@ -392,4 +374,8 @@ impl StagedView {
         }
         places
     }
+}
+
+fn unsent(path: &Path) -> InputError {
+    format!("'{}' was not sent with the job", path.display()).into()
 }

@@ -13,6 +13,7 @@ use std::sync::Mutex;
 use content::{DirectoryEntry, DirectoryHandle, Wanted, write_tree};
 use node::remove::remove_tree;
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use sandbox::PLACEHOLDER_MODE;
 use wire::job::{RESERVED_PATH, ROOT_PATH, as_path};
 use wire::tree::{EntryTime, Tree, TreeFile};
 use wire::{ChunkRange, JobId};
@@ -23,7 +24,7 @@ use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
 use crate::listing::Listing;
 use crate::lock;
-use crate::shell::directory::WORK_PLACE;
+use crate::shell::directory::{VIEW_PLACE, WORK_PLACE};
 use crate::shell::runs::user::give;
 use crate::supply::{CachePin, InputError};
 
@@ -62,11 +63,12 @@ impl Stager {
         let write = || {
             fs::create_dir_all(staged.join("zg"))?;
             if let Some(base) = base {
-                let work = as_path(WORK_PLACE);
-                link_tree(
-                    &self.context.directory.staged_files(base).join(work),
-                    &staged.join(work),
-                )?;
+                let shared = self.context.directory.staged_files(base);
+                for place in [WORK_PLACE, VIEW_PLACE].map(as_path) {
+                    if shared.join(place).is_dir() {
+                        link_tree(&shared.join(place), &staged.join(place))?;
+                    }
+                }
             }
             let is_software = |input: &InputFile| {
                 input.is_tree && base.is_none() && input.path.starts_with(ROOT_PATH)
@@ -167,6 +169,14 @@ impl Stager {
                         None => self.write_input(input, &to),
                     });
             written.map_err(|error| error.about(input.address))?;
+
+            // The tree is new, and has no link on the way to these.
+            for file in &input.sparse_files {
+                let path = staged.join(as_path(&input.path)).join(&file.path);
+                let empty = File::options().write(true).open(path)?;
+                empty.set_len(file.length)?;
+                finish_file(&empty, file.mode | PLACEHOLDER_MODE, file.modified)?;
+            }
         }
         Ok(())
     }

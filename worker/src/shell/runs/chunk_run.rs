@@ -45,7 +45,7 @@ pub(crate) struct ChunkRun {
     pub(crate) node: Arc<str>,
     pub(crate) row: TableRow,
     pub(crate) staged: Arc<StagedJob>,
-    /// The paths in the working directory of the inputs that only this chunk has.
+    /// The inputs that only this chunk has, in the form of `CopyOrder::renewed`.
     pub(crate) own_paths: Vec<Vec<u8>>,
     /// Bytes that a copy of those inputs takes, if the run has copies.
     pub(crate) own_copy_size: u64,

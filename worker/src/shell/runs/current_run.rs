@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use image::Port;
 use sandbox::relocation::Relocation;
-use sandbox::{Credentials, ViewAreas};
+use sandbox::{Credentials, UsedPlaceholder, ViewAreas};
 
 use super::chunk_run::ChunkRun;
 use super::images::UnpackedImage;
@@ -99,6 +99,13 @@ impl CurrentRun {
             "the job has looked for hidden files: {}. See: zg allow --help",
             paths.join(", ")
         ));
+    }
+
+    /// Names the file that its program has used, but this worker has not copied.
+    pub(super) fn note_missed(&mut self, used: &UsedPlaceholder) {
+        let view = self.run.job.spec.project.view.as_ref();
+        let copied = self.run.staged.copied_view().zip(view);
+        self.note = copied.map(|(copied, view)| copied.explain(view, used));
     }
 
     /// Set if its folder is at another path, in the slot at `slot`.

@@ -101,10 +101,7 @@ impl BaseEnvironment {
         for (name, value) in self.run_variables(run, zg, directory, image)? {
             variables.set(name.as_bytes(), &value);
         }
-        if let Some(home) = run
-            .private_home(isolation, zg)
-            .filter(|_| !isolation.is_confined())
-        {
+        if let Some(home) = run.moved_home(isolation, zg) {
             variables.set(b"HOME", home.as_os_str().as_bytes());
         }
 

@@ -29,7 +29,7 @@ pub(crate) enum ViewMode {
     Whole,
     /// Its folder is mounted as `/zg/work`. For an image.
     Folder,
-    /// Its folder and `Project::mounts` become plain inputs, and nothing is asked for later.
+    /// What is stored becomes plain inputs, and nothing is asked for later.
     Copied,
 }
 

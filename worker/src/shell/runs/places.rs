@@ -13,9 +13,10 @@ use wire::view::JobView;
 use super::chunk_run::ChunkRun;
 use super::isolation::{Isolation, ViewMode, place_in_view};
 use crate::shell::directory::Directory;
+use crate::shell::inputs::copied_view::{CopiedView, place_of};
 
 /// Nothing that programs write to this directory of the home is kept.
-const CACHE: &str = ".cache";
+pub(crate) const CACHE: &str = ".cache";
 
 /// The home of the worker's own user, by the user database.
 static OWN_HOME: LazyLock<Option<Vec<u8>>> = LazyLock::new(|| {
@@ -33,6 +34,16 @@ fn again(source: &Path, at: &Path) -> Result<ShownDirectory, NulByte> {
     })
 }
 
+/// Shows the input for an absolute path, read-only. `files` is the directory of the inputs.
+fn shown_input(files: &Path, path: &Path, at: &Path) -> Result<ShownDirectory, NulByte> {
+    Ok(ShownDirectory {
+        files: Some(c_path(files)?),
+        source: c_string([ROOT_PATH, path.as_os_str().as_encoded_bytes()].concat())?,
+        at: c_path(at)?,
+        is_shared: false,
+    })
+}
+
 impl ChunkRun {
     fn view(&self) -> Option<&JobView> {
         self.job.spec.project.view.as_ref()
@@ -45,11 +56,10 @@ impl ChunkRun {
         isolation: Isolation,
     ) -> Result<Vec<ShownDirectory>, NulByte> {
         let mut shown = match self.view() {
-            Some(view) if isolation.view == Some(ViewMode::Whole) => shown_of_view(view)?,
-            Some(_) | None => self.shown_inputs(directory, isolation)?,
+            Some(view) if isolation.view == Some(ViewMode::Whole) => self.shown_of_view(view)?,
+            Some(view) => self.shown_of_copy(view, directory)?,
+            None => self.shown_inputs(directory)?,
         };
-
-        shown.extend(self.home_again(&shown)?);
 
         let folder = self.view().and_then(JobView::folder);
         for path in self
@@ -76,41 +86,82 @@ impl ChunkRun {
         Ok(shown)
     }
 
-    /// Shows the home also where the user database has it, which Java asks instead of `$HOME`. The
-    /// sandbox writes that entry itself for a user that exists only in the cluster.
-    fn home_again(&self, shown: &[ShownDirectory]) -> Result<Option<ShownDirectory>, NulByte> {
+    /// The paths at which programs see the view, each with its real path.
+    fn roots<'a>(&'a self, view: &'a JobView) -> Vec<(&'a Path, &'a Path)> {
+        let roots = view.roots.iter();
+        let mut roots: Vec<_> = roots
+            .map(|root| (as_path(&root.path), as_path(&root.real)))
+            .collect();
+
+        // Java asks the user database instead of `$HOME`. The sandbox writes that entry itself for a
+        // user that exists only in the cluster.
         let listed = match &self.user {
             Some(user) => Some(&user.home).filter(|_| !user.ids.is_of_cluster),
             None => OWN_HOME.as_ref(),
         };
-        let listed = listed.map(|path| as_path(path));
-        let Some((listed, home)) = listed.zip(self.view().and_then(JobView::home)) else {
-            return Ok(None);
-        };
-
-        let at = |shown: &ShownDirectory| as_path(shown.at.to_bytes()).to_owned();
-        let is_taken = shown
-            .iter()
-            .any(|it| at(it).starts_with(listed) || listed.starts_with(at(it)));
-        if is_taken || !can_be_covered(listed) || self.job.spec.has_host_options() {
-            return Ok(None);
+        let home = view.home().filter(|home| view.root_of(home).is_some());
+        if let Some((listed, home)) = listed.map(|path| as_path(path)).zip(home) {
+            let mut paths = roots.iter().map(|(path, _)| path);
+            let is_taken = paths.any(|path| path.starts_with(listed) || listed.starts_with(path));
+            if !is_taken && can_be_covered(listed) && !self.job.spec.has_host_options() {
+                roots.push((listed, home));
+            }
         }
-
-        let mut around = shown.iter().filter(|it| it.files.is_none());
-        let source = around.find_map(|it| {
-            Some(as_path(it.source.to_bytes()).join(home.strip_prefix(at(it)).ok()?))
-        });
-        source.map(|source| again(&source, listed)).transpose()
+        roots
     }
 
-    /// The mounts of a job whose folder and software are plain inputs.
-    fn shown_inputs(
+    fn shown_of_view(&self, view: &JobView) -> Result<Vec<ShownDirectory>, NulByte> {
+        let work = view.folder().map(|it| (Path::new(WORK_DIRECTORY), it));
+
+        let mut shown = Vec::new();
+        for (path, real) in work.into_iter().chain(self.roots(view)) {
+            shown.push(again(&Path::new(SLOT).join(place_in_view(real)), path)?);
+        }
+        Ok(shown)
+    }
+
+    /// A copied view is in parts: the folder, each software, and the rest. A root shows the part that
+    /// it lies in, and the parts that lie in it.
+    fn shown_of_copy(
         &self,
+        view: &JobView,
         directory: &Directory,
-        isolation: Isolation,
     ) -> Result<Vec<ShownDirectory>, NulByte> {
+        let software = self.staged.copied_view().map_or(&[][..], |it| &it.software);
+        let files = self.job_files(directory);
+        let show = |real: &Path, at: &Path| {
+            if software.iter().any(|it| real.starts_with(it)) {
+                shown_input(&files, real, at)
+            } else {
+                again(&Path::new(SLOT).join(place_of(view, real)), at)
+            }
+        };
+
+        let work = view.folder().map(|it| (Path::new(WORK_DIRECTORY), it));
+        let mut shown = Vec::new();
+        for (path, real) in work.into_iter().chain(self.roots(view)) {
+            if Some((path, real)) != work {
+                shown.push(show(real, path)?);
+            }
+
+            let parts = software.iter().map(PathBuf::as_path).chain(view.folder());
+            for part in parts.filter(|part| *part != real) {
+                if let Ok(inner) = part.strip_prefix(real) {
+                    shown.push(show(part, &path.join(inner))?);
+                }
+            }
+        }
+
+        let mounts = self.job.spec.project.mounts.iter();
+        for built in mounts.filter(|mount| mount.kind == MountKind::Prefix) {
+            shown.push(self.shown_mount(built, &files)?);
+        }
+        Ok(shown)
+    }
+
+    /// The mounts of a job without a view.
+    fn shown_inputs(&self, directory: &Directory) -> Result<Vec<ShownDirectory>, NulByte> {
         let project = &self.job.spec.project;
-        let work = Path::new(WORK_DIRECTORY);
 
         let mut shown = Vec::new();
         for mount in &project.mounts {
@@ -119,34 +170,30 @@ impl ChunkRun {
                 MountKind::ChunkFiles => self.own_files(directory),
                 MountKind::Software | MountKind::Prefix => self.job_files(directory),
             };
-            let inner = project.inner_path(mount).map(|inner| work.join(inner));
-            shown.push(ShownDirectory {
-                files: Some(c_path(&files)?),
-                source: c_string([ROOT_PATH, &mount.path].concat())?,
-                at: c_path(inner.as_deref().unwrap_or(mount.path()))?,
-                is_shared: false,
-            });
+            shown.push(self.shown_mount(mount, &files)?);
         }
 
         for folder in project.folder_paths() {
-            shown.push(again(work, folder)?);
-        }
-        let home = self.view().and_then(JobView::home);
-        if let Some((source, home)) = self.private_home(isolation, Path::new(SLOT)).zip(home) {
-            shown.push(again(&source, home)?);
+            shown.push(again(Path::new(WORK_DIRECTORY), folder)?);
         }
         Ok(shown)
     }
 
-    /// The empty directory that stands for the home if the view is copied, so that what programs
-    /// write there is kept. `zg` is the slot's directory as the program sees it.
-    pub(super) fn private_home(&self, isolation: Isolation, zg: &Path) -> Option<PathBuf> {
-        let spec = &self.job.spec;
-        let home = self.view()?.home()?;
+    fn shown_mount(&self, mount: &JobMount, files: &Path) -> Result<ShownDirectory, NulByte> {
+        let inner = self.job.spec.project.inner_path(mount);
+        let in_work = inner.map(|inner| Path::new(WORK_DIRECTORY).join(inner));
+        shown_input(
+            files,
+            mount.path(),
+            in_work.as_deref().unwrap_or(mount.path()),
+        )
+    }
 
-        let is_shown = spec.project.in_folder(home).is_some() || spec.host.no_sandbox;
-        let is_copied = isolation.view == Some(ViewMode::Copied) && !isolation.has_image;
-        (is_copied && !is_shown).then(|| zg.join(place_in_view(home)))
+    /// The copy of the home, for a program without a sandbox. `zg` is the slot's directory.
+    pub(super) fn moved_home(&self, isolation: Isolation, zg: &Path) -> Option<PathBuf> {
+        let view = self.view()?;
+        let has_moved = !isolation.is_confined() && !self.job.spec.host.no_sandbox;
+        has_moved.then_some(zg.join(place_of(view, view.home()?)))
     }
 
     /// `None` if the job has no view.
@@ -177,18 +224,9 @@ impl ChunkRun {
         }
         outer.retain(|outer| Some(outer) != work.as_ref());
 
-        // The sandbox has made mount points for the mounts and the shared paths.
+        // The sandbox has made mount points for the shared paths.
         let mut dropped: Vec<PathBuf> = view.home().iter().map(|home| home.join(CACHE)).collect();
         dropped.extend(view.shared.iter().map(|path| as_path(path).to_owned()));
-        if isolation.view == Some(ViewMode::Copied) && isolation.has_sandbox() {
-            dropped.extend(
-                project
-                    .mounts
-                    .iter()
-                    .map(JobMount::path)
-                    .map(Path::to_owned),
-            );
-        }
 
         let roots = view.roots.iter().map(|root| as_path(&root.path));
         Ok(Some(ViewAreas {
@@ -196,23 +234,14 @@ impl ChunkRun {
             outer,
             dropped: c_paths(dropped.iter().map(PathBuf::as_path))?,
             roots: c_paths(roots)?,
+            has_sparse_files: self
+                .staged
+                .copied_view()
+                .is_some_and(CopiedView::withholds_rows),
         }))
     }
 }
 
 fn c_paths<'a>(paths: impl Iterator<Item = &'a Path>) -> Result<Vec<CString>, NulByte> {
     paths.map(c_path).collect()
-}
-
-fn shown_of_view(view: &JobView) -> Result<Vec<ShownDirectory>, NulByte> {
-    let source = |real: &Path| Path::new(SLOT).join(place_in_view(real));
-
-    let mut shown = Vec::new();
-    if let Some(folder) = view.folder() {
-        shown.push(again(&source(folder), Path::new(WORK_DIRECTORY))?);
-    }
-    for root in &view.roots {
-        shown.push(again(&source(as_path(&root.real)), as_path(&root.path))?);
-    }
-    Ok(shown)
 }

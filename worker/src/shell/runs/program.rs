@@ -100,7 +100,8 @@ impl BaseEnvironment {
             .then(|| run.own_files(directory).join("zg"));
         let program_directory = has_program_file(job).then(|| directory.program(job.id));
         let home = spec.project.view.as_ref().and_then(JobView::home);
-        let private_home = run.private_home(slot.isolation, &zg);
+        let copied = run.staged.copied_view().zip(spec.project.view.as_ref());
+        let copied = copied.filter(|_| image.is_none());
         let previous = run.has_previous.then(|| directory.previous(run.id));
 
         Ok(StartProgram {
@@ -109,7 +110,7 @@ impl BaseEnvironment {
             machine_overlay: overlay.as_deref().map(c_path).transpose()?,
             work_inputs: Some(c_path(&slot.isolation.folder_place(&spec.project))?),
             home: home.map(c_path).transpose()?,
-            private_home: private_home.as_deref().map(c_path).transpose()?,
+            placeholders: copied.map(|(copied, view)| copied.order(view, slot.isolation, &zg)),
             arguments: arguments
                 .into_iter()
                 .map(c_string)

@@ -12,7 +12,7 @@ use node::remove::{metadata, remove_tree};
 use rustix::process::geteuid;
 use sandbox::Group;
 use sandbox::directory_state::{Snapshot, is_untouched};
-use sandbox::{SLOT_DIRECTORIES, STAMPS, SlotLink};
+use sandbox::{SLOT_DIRECTORIES, STAMPS, SlotLink, VIEW};
 use wire::Instant;
 use wire::{Hash, JobId, NodeId, WallTime};
 
@@ -358,7 +358,8 @@ impl Slot {
             Ok(entries) => {
                 for entry in entries {
                     let name = entry?.file_name();
-                    if !SLOT_DIRECTORIES.iter().any(|known| name == *known) {
+                    let has_copy = name == VIEW && self.copy.is_some();
+                    if !has_copy && !SLOT_DIRECTORIES.iter().any(|known| name == *known) {
                         sweeper.discard(&zg.join(name))?;
                         is_changed = true;
                     }

@@ -1,0 +1,107 @@
+//! Plans what a worker gets that cannot mount the view, and finds what it would lack.
+
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use wire::job::{MountKind, without_dots};
+
+use super::ViewPlanner;
+use crate::project::{listed, mount};
+use crate::view::places::lift;
+use crate::view::scan::EntryId;
+
+/// Maximum number of the paths outside the folder that a worker copies one by one.
+const COPIED_MAX: usize = 64;
+
+impl ViewPlanner<'_> {
+    /// Notes that a worker which cannot mount needs this entry, also at the typed path.
+    pub(super) fn copy(&mut self, id: EntryId, typed: &Path) {
+        for path in [self.scan[id].path.clone(), without_dots(typed)] {
+            let is_environment =
+                path == self.scan[id].path && self.scan.judge.is_environment(&path);
+            let is_in_folder = path.starts_with(self.folder) && self.can_cover(self.folder);
+            if (!is_in_folder || is_environment)
+                && self.can_cover(&path)
+                && !self.wanted.is_above_user(&path)
+            {
+                self.copied.insert(path);
+            }
+        }
+    }
+
+    pub(super) fn left_names(&self) -> String {
+        listed(
+            self.left
+                .iter()
+                .map(|id| self.files.here.shown(&self.scan[*id].path)),
+        )
+    }
+
+    /// Keeps the job from workers that cannot mount if its command names a directory that they would
+    /// have only a part of. `find` or `du` would not notice.
+    pub(super) fn leave_named_directories(&mut self) {
+        if self.request.no_sandbox {
+            return;
+        }
+
+        for path in &self.files.command.named {
+            let Some(id) = self.follow(path) else {
+                continue;
+            };
+
+            let real = &self.scan[id].path;
+            let mut copied = self
+                .copied
+                .iter()
+                .map(PathBuf::as_path)
+                .chain([self.folder]);
+            let is_copied = copied.any(|it| real.starts_with(it));
+            if !is_copied && self.scan[id].metadata.is_dir() && !self.scan.is_complete(id) {
+                self.left.push(id);
+            }
+        }
+    }
+
+    /// True for a link that would dangle on a worker that cannot mount.
+    pub(super) fn leads_to_uncopied(&self, link: EntryId) -> bool {
+        let Ok(target) = self.scan[link].path.canonicalize() else {
+            return false;
+        };
+        let mounts = self.plan.project.mounts.iter().map(|mount| mount.path());
+        let mut copied = self
+            .copied
+            .iter()
+            .map(PathBuf::as_path)
+            .chain(mounts)
+            .chain([self.folder]);
+        self.can_cover(&target)
+            && self.has_roots()
+            && !self.files.options.rules.is_shared(&target)
+            && !copied.any(|path| target.starts_with(path))
+    }
+
+    /// Sets what a worker that cannot mount the view shows at absolute paths.
+    pub(super) fn add_mounts(&mut self) {
+        let folder = self.roots.folder.as_deref().filter(|it| self.can_cover(it));
+        self.plan.project.folder = folder.map(|it| it.as_os_str().as_bytes().to_vec());
+        if !self.has_roots() {
+            return;
+        }
+
+        let alias = folder.and_then(|folder| self.files.here.typed_folder(folder));
+        let mounts = &mut self.plan.project.mounts;
+        mounts.extend(alias.iter().map(|alias| mount(alias, MountKind::Folder)));
+
+        let is_in_alias = |path: &Path| alias.iter().any(|alias| path.starts_with(alias));
+        let built = &self.files.options.built;
+        self.copied
+            .retain(|path| !is_in_alias(path) && built.iter().all(|it| it.path() != path));
+        lift(&mut self.copied, COPIED_MAX);
+        for path in &self.copied {
+            let mut above = path.ancestors().skip(1);
+            if !above.any(|above| self.copied.contains(above)) && !self.folder.starts_with(path) {
+                mounts.push(mount(path, MountKind::Software));
+            }
+        }
+    }
+}

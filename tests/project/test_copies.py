@@ -1,0 +1,150 @@
+"""A worker that cannot mount a view copies it. A program that uses what was not copied fails."""
+
+import pytest
+
+
+@pytest.fixture
+def large_rows(ann):
+    """Together they are too large for each chunk to get all."""
+    ann.write({"d/notes": "no row\n"})
+    ann.ok("for name in a b c; do yes $name | head -c 12M > d/$name.bin; done")
+
+
+def test_each_chunk_has_the_files_of_all_small_rows(ann):
+    ann.write({"d/a": "1\n", "d/b": "2\n"})
+
+    ann.ok("zg run -k --each-file 'd/*' --shell 'cat d/* 2>/dev/null | wc -l'", "2\n2\n")
+
+
+def test_the_large_files_of_other_rows_are_listed_as_they_are(ann, large_rows):
+    script = "find d -type f -printf '%p %s %T@\\n' | sort; cat d/notes; ls d | wc -l\n"
+    ann.write({"list.sh": script})
+    run = "zg run -k --each-file 'd/*.bin' --get ../got"
+
+    ann.ok(f"{run} -- sh list.sh", ann.ok("sh list.sh") * 3)
+    ann.ok(f"{run} -- cksum {{file}}", ann.ok("cksum d/*.bin"))
+    assert not (ann.home / "got").exists()
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        "cat d/*.bin | cksum",
+        "grep -rc b d",
+        "cp -r d copy",
+        "mv d moved",
+        "ln d/?.bin .",
+        "chmod 600 d/*",
+        "truncate -s 1 d/*",
+    ],
+)
+def test_a_chunk_that_uses_the_large_file_of_another_row_fails(ann, large_rows, use):
+    ann.write({"use.sh": f"echo > mark; ({use}) 2>/dev/null; true\n"})
+
+    ann.fails("zg run --each-file 'd/*.bin' -- sh use.sh", "3 of 3", "another row")
+
+    results = ann.ok("zg job ls last.1")
+    assert "mark" in results and "b.bin" not in results.replace("copy/b.bin", "")
+
+
+def test_the_cure_for_the_files_of_other_rows_works(ann, large_rows):
+    line = "--each-file 'd/*.bin' --shell 'cat d/*.bin | cksum'"
+
+    ann.fails(f"zg run {line}", f"--input '{ann.folder}/d'")
+    ann.ok(f"zg run --input d {line}", ann.ok("cat d/*.bin | cksum") * 3)
+
+
+@pytest.mark.parametrize(
+    "use, missing",
+    [
+        ("cat ~/data/a", "data"),
+        ("test -e ~/data/a", "data"),
+        ("ls ~/data/*", "data"),
+        ("cat ../data/a", "data"),
+        ("cat ~/.toolrc", ".toolrc"),
+        ("python3 -c 'import mine'", ".local/lib"),
+    ],
+)
+def test_a_chunk_that_uses_the_rest_of_the_home_fails(ann, use, missing):
+    site = ann.ok("python3 -m site --user-site; true").strip()
+    ann.write({"../data/a": "1\n", "../.toolrc": "2\n", f"{site}/mine.py": ""})
+    ann.write({"use.sh": f"{use} 2>/dev/null || echo default\n"})
+
+    ann.fails("zg run -- sh use.sh", f"no copy of {ann.home}/{missing}.", "--input")
+
+
+def test_a_command_that_names_a_directory_outside_the_project_is_refused(cluster, ann):
+    ann.write({"../data/deep/a": "1\n"})
+
+    ann.fails("zg run --shell 'find ~/data -type f | wc -l'", f"{ann.home}/data", "--input")
+    if "namespaces" not in cluster.lacks:
+        ann.ok("zg run --input ~/data --shell 'find ~/data -type f | wc -l'", "1\n")
+
+
+def test_a_script_with_the_path_of_the_home_fails(ann):
+    ann.write({"../data/a": "1\n", "use.sh": f"cat {ann.home}/data/a || echo default\n"})
+
+    ann.fails("zg run -- sh use.sh", str(ann.home))
+
+
+def test_the_cures_for_the_rest_of_the_home_work(cluster, ann):
+    ann.write({"../data/a": "1\n", "use.sh": "cat ~/data/a 2>/dev/null || echo default\n"})
+
+    if "namespaces" not in cluster.lacks:
+        ann.ok("zg run --input ~/data -- sh use.sh", "1\n")
+    ann.ok("zg allow --hide ~/data")
+    ann.ok("zg run -- sh use.sh", "default\n")
+
+
+def test_a_chunk_ends_as_soon_as_it_has_missed_a_file(ann):
+    ann.write({"../data/a": "1\n", "use.sh": "cat ~/data/a; sleep 20; echo late\n"})
+
+    ended = ann.run("zg run -- sh use.sh")
+
+    assert "no copy of" in ended.error and not ended.output, ended
+
+
+def test_a_chunk_that_misses_a_file_does_not_fail_the_next(ann):
+    ann.write({"../data/a": "1\n", "use.sh": "[ $ZG_CHUNK != 2 ] || cat ~/data/a; true\n"})
+
+    ann.fails("zg run --node worker1 --jobs 1 --array 1-4 -- sh use.sh", "1 of 4 chunks")
+
+
+def test_the_home_has_its_names_the_project_and_the_settings_of_git(ann):
+    ann.write({"../data/a": "1\n", "../.gitconfig": "[user]\nname = Ann\n", "file": "2\n"})
+    script = f"ls ~; cat ~/'{ann.folder.name}'/file; git config user.name; cat ~/absent; true\n"
+    ann.write({"look.sh": f"exec 2>/dev/null\n{script}"})
+
+    ann.ok("zg run -- sh look.sh", ann.ok("sh look.sh"))
+
+
+def test_what_a_chunk_writes_to_the_home_is_its_result_alone(ann):
+    ann.write({"../.gitconfig": "#\n", "../data/a": ""})
+    ann.write({"write.sh": "cat ~/.gitconfig ~/new; echo $1 | tee ~/new >> ~/.gitconfig\n"})
+
+    run = "zg run --node worker1 --jobs 1 --param n=1-3 --get ../got"
+    ann.ok(f"{run} -- sh write.sh {{n}}", "#\n" * 3)
+
+    home = f"../got/3/.zg/root{ann.home}"
+    ann.ok(f"ls -A {home}; cat {home}/.gitconfig", ".gitconfig\nnew\n#\n3\n")
+
+
+def test_a_directory_beside_a_project_in_tmp_is_not_missed_silently(ann):
+    ann.ok("mkdir /tmp/near /tmp/next; echo 1 > /tmp/next/file")
+    ann.ok("echo 'cat ../next/file; true' > /tmp/near/use.sh")
+
+    ann.fails("cd /tmp/near && zg run -- sh use.sh", "no copy of /tmp/next.")
+
+
+def test_large_rows_outside_the_project_have_their_neighbours(cluster, ann, large_rows):
+    ann.ok("mv d ../d")
+    ann.write({"use.sh": 'cksum "$1"; find ../d -type f -size +1M | wc -l\n'})
+    ann.write({"notes.sh": "cat ../d/notes; true\n"})
+    run = "zg run -k --each-file '../d/*.bin'"
+
+    if "namespaces" in cluster.lacks:
+        return ann.fails(f"{run} -- sh use.sh {{file}}", "sandbox")
+
+    local = ann.ok("for file in ../d/*.bin; do sh use.sh $file; done")
+    ann.ok(f"{run} -- sh use.sh {{file}}", local)
+    ann.fails(f"{run} -- sh notes.sh", f"no copy of {ann.home}/d/notes.")

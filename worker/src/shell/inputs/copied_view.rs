@@ -1,0 +1,307 @@
+//! Turns the view of a job into plain inputs, for a worker that cannot mount it.
+//!
+//! The folder becomes `zg/work`, each environment a mount, and the rest `zg/view`. All that is stored
+//! is copied, except for large files of other rows. Everything else gets a placeholder, whose use
+//! fails the run (`crates/sandbox/src/placeholder.rs`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use content::view::{CopyChoice, ViewNode};
+use sandbox::{PlaceholderOrder, TRAPS, TRAPS_LINK, UsedPlaceholder, VIEW, c_path};
+use wire::job::{MountKind, Project, ROOT_PATH, as_path, shell_word};
+use wire::tree::EntryTime;
+use wire::view::JobView;
+use wire::{EntryKind, bytes_text};
+
+use super::stage::InputFile;
+use super::view::StagedView;
+use crate::core::JobDetails;
+use crate::shell::runs::isolation::{Isolation, place_in_view};
+use crate::shell::runs::places::CACHE;
+use crate::supply::InputError;
+
+/// Up to this many bytes, each chunk gets the files of all rows.
+const ALL_ROWS_SIZE_MAX: u64 = 32 << 20;
+/// Number of a directory's placeholders that get a trap of their own. The others share one.
+const TRAPS_PER_DIRECTORY_MAX: usize = 100;
+
+/// A file of a row, which is a placeholder for the other chunks. Its tree has an empty file.
+#[derive(Clone, Debug)]
+pub(crate) struct SparseFile {
+    /// Relative to the top of the tree.
+    pub(super) path: PathBuf,
+    pub(super) length: u64,
+    pub(super) mode: u32,
+    pub(super) modified: EntryTime,
+}
+
+/// What the runs of a job need to know about the copy of its view.
+#[derive(Debug, Default)]
+pub(crate) struct CopiedView {
+    /// The real paths of the mounts that are inputs of their own.
+    pub(crate) software: Vec<PathBuf>,
+    /// What each trap stands for.
+    traps: Vec<MissingFile>,
+    /// The directories with sparse files, relative to `/zg`.
+    watched: BTreeSet<PathBuf>,
+}
+
+#[derive(Debug)]
+enum MissingFile {
+    Path(PathBuf),
+    /// One of the many entries of this directory.
+    Inside(PathBuf),
+}
+
+impl CopiedView {
+    /// True if chunks lack the files of other rows.
+    pub(crate) fn withholds_rows(&self) -> bool {
+        !self.watched.is_empty()
+    }
+
+    /// `zg` is the slot's directory as the program sees it.
+    pub(crate) fn order(
+        &self,
+        view: &JobView,
+        isolation: Isolation,
+        zg: &Path,
+    ) -> PlaceholderOrder {
+        let checked = |path: &Path| c_path(path).expect("the paths of a view have no NUL");
+        let parent = view.folder().and_then(Path::parent);
+        let siblings = parent.filter(|_| !isolation.has_sandbox());
+
+        PlaceholderOrder {
+            zg: checked(zg),
+            trap_count: self.traps.len() as u32,
+            watched: self.watched.iter().map(|it| checked(it)).collect(),
+            siblings: siblings.map(|parent| checked(&place_in_view(parent))),
+        }
+    }
+
+    /// Names the file that a run has missed, and the cure.
+    pub(crate) fn explain(&self, view: &JobView, used: &UsedPlaceholder) -> String {
+        const CAUSE: &str = "this worker cannot mount your files, and has no copy of";
+        let word = |path: &Path| bytes_text(&shell_word(path.as_os_str().as_bytes(), false));
+
+        let missing = match used {
+            UsedPlaceholder::Trap(number) => self.traps.get(*number as usize),
+            UsedPlaceholder::File(place) => {
+                let path = origin_of(view, as_path(place.to_bytes()));
+                let directory = word(path.parent().unwrap_or(&path));
+                return format!(
+                    "{CAUSE} {}, which belongs to another row. To give all rows to each chunk, add \
+                     --input {directory}",
+                    path.display()
+                );
+            }
+            UsedPlaceholder::Unknown => None,
+        };
+
+        match missing {
+            Some(MissingFile::Path(path)) => format!(
+                "{CAUSE} {}. Add --input {word}, or hide it: zg allow --hide {word}",
+                path.display(),
+                word = word(path)
+            ),
+            Some(MissingFile::Inside(path)) => format!(
+                "{CAUSE} a file in {}. Add --input {}",
+                path.display(),
+                word(path)
+            ),
+            None => format!(
+                "{CAUSE} the files of other rows, and the program has used their directories too \
+                 often to be checked. Add --input for them, or --no-input"
+            ),
+        }
+    }
+}
+
+/// The place of a real path of the view, relative to `/zg`.
+pub(crate) fn place_of(view: &JobView, path: &Path) -> PathBuf {
+    match view.folder().and_then(|it| path.strip_prefix(it).ok()) {
+        Some(inner) => Path::new("work").iter().chain(inner).collect(),
+        None => place_in_view(path),
+    }
+}
+
+/// The inverse of `place_of`.
+fn origin_of(view: &JobView, place: &Path) -> PathBuf {
+    match place.strip_prefix("work").ok().zip(view.folder()) {
+        Some((inner, folder)) => folder.join(inner),
+        None => Path::new("/").join(place.strip_prefix(VIEW).unwrap_or(place)),
+    }
+}
+
+/// The input path of a real path of the view.
+pub(super) fn input_path(view: &JobView, path: &Path) -> Vec<u8> {
+    let place = Path::new("zg").join(place_of(view, path));
+    place.into_os_string().into_encoded_bytes()
+}
+
+/// Builds the plain trees of a view.
+pub(super) struct ViewCopier<'a> {
+    staged: &'a StagedView,
+    project: &'a Project,
+    isolation: Isolation,
+    /// The layer whose files become sparse.
+    withheld: Option<usize>,
+    /// The traps of the entries of each directory.
+    traps: BTreeMap<PathBuf, Vec<usize>>,
+    copied: CopiedView,
+}
+
+impl<'a> ViewCopier<'a> {
+    /// Returns the inputs that all chunks share.
+    pub(super) fn copy(
+        staged: &'a StagedView,
+        job: &'a JobDetails,
+        isolation: Isolation,
+    ) -> Result<(Vec<InputFile>, CopiedView), InputError> {
+        let project = &job.spec.project;
+        let mounts = project.mounts.iter();
+        let software = mounts.filter(|it| it.kind == MountKind::Software);
+        let software: Vec<&Path> = software.map(|it| it.path()).collect();
+
+        let mut copier = Self {
+            staged,
+            project,
+            isolation,
+            withheld: None,
+            traps: BTreeMap::new(),
+            copied: CopiedView::default(),
+        };
+        let real = software.iter().filter(|it| staged.resolve(it) == **it);
+        copier.copied.software = real.map(|it| it.to_path_buf()).collect();
+
+        let mut inputs = Vec::new();
+        for path in software {
+            let place = [ROOT_PATH, path.as_os_str().as_bytes()].concat();
+            inputs.push(copier.input_at(path, place)?);
+        }
+
+        // The slot process cannot watch a container.
+        let is_large = staged.size_of_rows() > ALL_ROWS_SIZE_MAX && !isolation.has_image;
+        copier.withheld = staged.rows_layer.filter(|_| is_large);
+
+        let root = Path::new("/");
+        let folder = staged.spec.folder();
+        let sees_rest = !isolation.has_image && !job.spec.host.no_sandbox && folder != Some(root);
+        for top in folder.into_iter().chain(sees_rest.then_some(root)) {
+            inputs.push(copier.input_at(top, input_path(&staged.spec, top))?);
+        }
+        Ok((inputs, copier.copied))
+    }
+
+    fn input_at(&mut self, path: &Path, place: Vec<u8>) -> Result<InputFile, InputError> {
+        let node = self.staged.find_stored(path)?.0;
+        if self.staged.view.entry(node.first).kind() != EntryKind::Directory {
+            return self.staged.input_at(path, place);
+        }
+        Ok(self.tree_at(&node, &self.staged.resolve(path), place))
+    }
+
+    fn tree_at(&mut self, node: &ViewNode, top: &Path, place: Vec<u8>) -> InputFile {
+        let staged = self.staged;
+
+        let mut sparse_files = Vec::new();
+        let tree = staged.view.to_tree(node, &mut |path, entry, layer| {
+            let is_withheld = layer.is_some() && layer == self.withheld;
+            let has_bytes = entry.kind() == EntryKind::File && entry.length() > 0;
+            if !is_withheld || !has_bytes || self.is_apart(path) {
+                return self.choose(path, layer.is_some());
+            }
+
+            let directory = path.parent().expect("a file has a directory");
+            let watched = place_of(&staged.spec, directory);
+            self.copied.watched.insert(watched);
+            sparse_files.push(SparseFile {
+                path: path.strip_prefix(top).expect("it is below").to_owned(),
+                length: entry.length(),
+                mode: entry.mode(),
+                modified: entry.modified(),
+            });
+            CopyChoice::Empty
+        });
+
+        InputFile {
+            sparse_files,
+            ..InputFile::of_tree(tree, place)
+        }
+    }
+
+    /// True for a path that is not in the tree above it, but a part of its own or of the worker.
+    fn is_apart(&self, path: &Path) -> bool {
+        let view = &self.staged.spec;
+        view.folder() == Some(path)
+            || self.copied.software.iter().any(|it| it == path)
+            || view.shared.iter().any(|it| as_path(it) == path)
+    }
+
+    fn choose(&mut self, path: &Path, is_stored: bool) -> CopyChoice {
+        let view = &self.staged.spec;
+        if self.is_apart(path) {
+            return self.stand_in_for_part(path);
+        }
+
+        if is_stored {
+            return CopyChoice::Copy;
+        }
+
+        // Programs fill their caches again.
+        let cache = view.home().map(|home| home.join(CACHE));
+        let is_in = |directory: Option<&Path>| directory.is_some_and(|it| path.starts_with(it));
+        if is_in(cache.as_deref()) && !is_in(view.folder()) {
+            return CopyChoice::Skip;
+        }
+        CopyChoice::Link(self.trap_for(path))
+    }
+
+    /// A sandbox mounts a part at its path. Without one, a link leads to where it is.
+    fn stand_in_for_part(&self, path: &Path) -> CopyChoice {
+        let view = &self.staged.spec;
+        let is_shared = view.shared.iter().any(|it| as_path(it) == path);
+
+        if self.isolation.is_confined() {
+            CopyChoice::Empty
+        } else if view.folder() == Some(path) {
+            CopyChoice::Link(way_up(&place_in_view(path)).join("work"))
+        } else if is_shared || self.project.in_folder(path).is_none() {
+            CopyChoice::Link(path.to_owned())
+        } else {
+            CopyChoice::Skip
+        }
+    }
+
+    /// The target of the placeholder at this path.
+    fn trap_for(&mut self, path: &Path) -> PathBuf {
+        // A link to itself, whose use fails without ending the run. Only git's objects get one.
+        if self.isolation.has_image {
+            return path.file_name().unwrap_or_default().into();
+        }
+
+        let directory = path.parent().expect("an entry has a directory");
+        let numbers = self.traps.entry(directory.to_owned()).or_default();
+        if numbers.len() <= TRAPS_PER_DIRECTORY_MAX {
+            let missing = match numbers.len() {
+                TRAPS_PER_DIRECTORY_MAX => MissingFile::Inside(directory.to_owned()),
+                _ => MissingFile::Path(path.to_owned()),
+            };
+            numbers.push(self.copied.traps.len());
+            self.copied.traps.push(missing);
+        }
+
+        let name = numbers.last().expect("it has a trap").to_string();
+        if self.isolation.has_sandbox() {
+            return Path::new(TRAPS).join(name);
+        }
+        let place = place_of(&self.staged.spec, path);
+        way_up(&place).join(TRAPS_LINK).join(name)
+    }
+}
+
+/// The relative path from a link at this place to `/zg`.
+fn way_up(place: &Path) -> PathBuf {
+    place.iter().skip(1).map(|_| "..").collect()
+}
