@@ -61,6 +61,8 @@ def test_the_cure_for_the_files_of_other_rows_works(ann, large_rows):
         ("test -e ~/data/a", "data"),
         ("ls ~/data/*", "data"),
         ("cat ../data/a", "data"),
+        ("cat $DATA/a", "data"),
+        ("factor 6", "bin/factor"),
         ("cat ~/.toolrc", ".toolrc"),
         ("python3 -c 'import mine'", ".local/lib"),
     ],
@@ -68,9 +70,10 @@ def test_the_cure_for_the_files_of_other_rows_works(ann, large_rows):
 def test_a_chunk_that_uses_the_rest_of_the_home_fails(ann, use, missing):
     site = ann.ok("python3 -m site --user-site; true").strip()
     ann.write({"../data/a": "1\n", "../.toolrc": "2\n", f"{site}/mine.py": ""})
-    ann.write({"use.sh": f"{use} 2>/dev/null || echo default\n"})
+    ann.write({"../bin/factor": "#!/bin/sh\n", "use.sh": f"{use} 2>/dev/null || echo default\n"})
+    ann.profile = "export DATA=~/data PATH=~/bin:$PATH; "
 
-    ann.fails("zg run -- sh use.sh", f"no copy of {ann.home}/{missing}.", "--input")
+    ann.fails("zg run -- sh use.sh", f"no copy of {ann.home}/{missing}.")
 
 
 def test_a_command_that_names_a_directory_outside_the_project_is_refused(cluster, ann):
@@ -79,6 +82,31 @@ def test_a_command_that_names_a_directory_outside_the_project_is_refused(cluster
     ann.fails("zg run --shell 'find ~/data -type f | wc -l'", f"{ann.home}/data", "--input")
     if "namespaces" not in cluster.lacks:
         ann.ok("zg run --input ~/data --shell 'find ~/data -type f | wc -l'", "1\n")
+
+
+def test_a_command_may_name_the_home(ann):
+    ann.write({"../data/a": "1\n"})
+
+    ann.ok("zg run --shell 'cd ~ && ls $HOME'", ann.ok("ls ~"))
+
+
+def test_a_pattern_in_the_home_does_not_count_nothing(ann):
+    ann.write({"../data/a": "1\n", "count.sh": "ls $1 | wc -l\n"})
+
+    ann.fails('zg run -- sh count.sh "$HOME/data/*"', str(ann.home))
+
+
+def test_a_copy_of_a_placeholder_is_no_result(ann):
+    ann.write({"../data/a": "1\n", "use.sh": "cp -r ~/data copy\n"})
+
+    ann.fails("zg run -- sh use.sh", "'copy' is not kept")
+
+
+def test_the_file_of_a_row_is_an_ordinary_file(ann):
+    ann.write({"d/a": "1\n", "d/b": "2\n", "other": "3\n"})
+
+    ann.ok("zg run -k --each-file 'd/*' -- stat -c %h {file} other", "1\n" * 4)
+    ann.ok("zg run --each-file 'd/*' --input '{file}:again' -- gzip {file}")
 
 
 def test_a_script_with_the_path_of_the_home_fails(ann):
@@ -90,8 +118,16 @@ def test_a_script_with_the_path_of_the_home_fails(ann):
 def test_the_cures_for_the_rest_of_the_home_work(cluster, ann):
     ann.write({"../data/a": "1\n", "use.sh": "cat ~/data/a 2>/dev/null || echo default\n"})
 
-    if "namespaces" not in cluster.lacks:
+    if "namespaces" in cluster.lacks:
+        ann.fails("zg run -- sh use.sh", f"zg allow --shared {ann.home}/data")
+        cluster.workers[0].root.ok(f"mkdir -p {ann.home}/data; echo 2 > {ann.home}/data/a")
+        cluster.operator.ok(f"zg user set-unix-user ann ann:{ann.user_id}")
+        ann.ok("zg allow --shared ~/data")
+        ann.ok("zg run --node worker1 -- sh use.sh", "2\n")
+    else:
+        ann.fails("zg run -- sh use.sh", f"--input {ann.home}/data")
         ann.ok("zg run --input ~/data -- sh use.sh", "1\n")
+
     ann.ok("zg allow --hide ~/data")
     ann.ok("zg run -- sh use.sh", "default\n")
 

@@ -287,3 +287,24 @@ def test_the_files_beside_a_venv_are_no_part_of_it(ann):
 
     ann.ok("zg -q run --get . --shell 'echo 1 | tee exp/result exp/lib/installed > exp/.lock'")
     ann.ok("cat exp/result; test ! -e exp/lib/installed -a ! -e exp/.lock", "1\n")
+
+
+def test_a_shell_in_a_running_chunk_has_its_view(ann):
+    ann.write({"file": "1\n", "../data/a": "2\n"})
+    ann.ok("zg allow ~/data")
+    ann.ok("zg submit --shell 'echo 3 > new; sleep 1000'")
+
+    shell = "zg job shell last -- sh -c"
+    until("it runs", lambda: ann.run(f"{shell} 'cat new'").output == "3\n")
+    ann.ok(f"{shell} 'cat file ~/data/a; pwd'", f"1\n2\n{ann.folder}\n")
+    ann.ok("zg cancel last")
+
+
+def test_rows_behind_a_link_are_allowed_with_one_command(ann):
+    ann.write({"../data/raw/a": "1\n", "../data/raw/b": "2\n"})
+    ann.ok("ln -s ~/data/raw raw")
+    line = "zg run -k --each-file 'raw/*' -- cat {file}"
+
+    ann.fails(line, f"zg allow {ann.home}/data/raw. ")
+    ann.ok("zg allow ~/data/raw")
+    ann.ok(line, "1\n2\n")

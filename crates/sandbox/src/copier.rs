@@ -387,8 +387,8 @@ mod tests {
                 stamps: Stamps::default(),
             };
             bench.run(
-                "mkdir -p in/data/deep in/empty in/locked inputs; ln -s ../in inputs/work
-                 cd in; echo a > a; echo b > data/b
+                "mkdir -p inputs/work; ln -s inputs/work in; cd in; mkdir -p data/deep empty locked
+                 echo a > a; echo b > data/b
                  echo c > data/deep/c; echo d > locked/d; ln -s data/b link
                  chmod 750 a; chmod 555 locked; chmod 755 .",
             );

@@ -4,7 +4,7 @@
 //!
 //! - A link to a *trap*, which is a link to itself. Following it fails with `ELOOP`, and changes the
 //!   trap's access time. The traps are in `/dev/shm`, because a disk may not record that time.
-//! - For a file of another row, a sparse file with its size, mode and time, so that `find` and `du`
+//! - For a file of another row, a sparse file with its size, mode and time, so that `find` and `ls`
 //!   are right. It has the sticky bit, which no input can have, and inotify reports its use.
 //!
 //! A program may ignore the error, so the slot process ends the run, and the worker fails it.
@@ -31,7 +31,7 @@ use crate::protocol::c_path;
 /// The directory of the traps in a sandbox. Their names are numbers.
 pub const TRAPS: &str = "/dev/shm/.zg-missing";
 /// Without a sandbox, all slots share `/dev/shm`. This link in the slot's `zg` leads to its traps.
-pub const TRAPS_LINK: &str = "missing";
+pub const TRAPS_LINK: &str = ".zg-missing";
 /// The bit in the mode of a regular file that makes it a placeholder.
 pub const PLACEHOLDER_MODE: u32 = 0o1000;
 
@@ -67,6 +67,12 @@ pub enum UsedPlaceholder {
 
 pub(crate) fn is_placeholder(file: &Metadata) -> bool {
     file.is_file() && file.mode() & PLACEHOLDER_MODE != 0
+}
+
+pub(crate) fn is_trap(target: &[u8]) -> bool {
+    as_path(target)
+        .parent()
+        .is_some_and(|it| it.ends_with(TRAPS_LINK))
 }
 
 /// Watches the placeholders of one run after another.

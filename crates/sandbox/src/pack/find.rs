@@ -23,6 +23,7 @@ use super::check_time;
 use super::leftover::Leftovers;
 use super::manifest::{OUTPUTS_MAX, PackManifest, components, shown};
 use super::view::{deleted_with_directory, note_dropped};
+use crate::placeholder::is_trap;
 
 /// Maximum nesting of directories in the outputs.
 const DEPTH_MAX: usize = 256;
@@ -136,6 +137,12 @@ impl<'a> Finder<'a, '_> {
                 return false;
             }
             Ok(Some(entry)) if self.leftovers.contains(area, name, entry.kind) => return false,
+            Ok(Some(entry)) if is_trap(&entry.target) => {
+                let why =
+                    "it stands for a file that this worker has no copy of. Add --input for that";
+                self.manifest.leave_out(name, why);
+                return false;
+            }
             Ok(Some(_)) if self.leftovers.is_placeholder(area, name) => {
                 let why = "it is the file of another row, which this worker has not copied";
                 self.manifest.leave_out(name, why);

@@ -12,6 +12,7 @@ use client::report::Failure;
 use client::request::Text;
 use client::{FileSet, JobRequest, LinkRule, WalkRules};
 use wire::job::{CHUNK_FILES_PATH, FilePlace, MountKind, SpecError, can_be_covered, check_path};
+use wire::view::looks_private;
 
 use super::chunk_files::{chunk_directories, unreachable_files};
 use super::{JobFiles, PlannedTree, ProjectPlan, mount};
@@ -242,8 +243,16 @@ pub(crate) fn refusal(name: &str, entry: &LocalEntry) -> Failure {
         Rule::Send | Rule::Shared => "is not a regular file",
         Rule::Ask => "needs your consent",
     };
+    // A link may lead to the directory of a thousand rows.
+    let is_one_of_many = entry.needs_consent() && !looks_private(&entry.path);
+    let home = crate::view::places::home().unwrap_or_default();
+    let directory = entry
+        .path
+        .parent()
+        .filter(|it| is_one_of_many && !home.starts_with(it));
+
     Failure::usage(format!("{name} cannot be sent: {path} {why}")).hint(format!(
         "To allow it: zg allow {}. To leave it out, list it in .zgignore",
-        quoted(&entry.path)
+        quoted(directory.unwrap_or(&entry.path))
     ))
 }

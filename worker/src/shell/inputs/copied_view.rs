@@ -48,11 +48,12 @@ pub(crate) struct CopiedView {
     watched: BTreeSet<PathBuf>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum MissingFile {
     Path(PathBuf),
     /// One of the many entries of this directory.
     Inside(PathBuf),
+    OfRow(PathBuf),
 }
 
 impl CopiedView {
@@ -81,40 +82,46 @@ impl CopiedView {
     }
 
     /// Names the file that a run has missed, and the cure.
-    pub(crate) fn explain(&self, view: &JobView, used: &UsedPlaceholder) -> String {
-        const CAUSE: &str = "this worker cannot mount your files, and has no copy of";
-        let word = |path: &Path| bytes_text(&shell_word(path.as_os_str().as_bytes(), false));
-
+    pub(crate) fn explain(
+        &self,
+        view: &JobView,
+        isolation: Isolation,
+        used: &UsedPlaceholder,
+    ) -> String {
         let missing = match used {
-            UsedPlaceholder::Trap(number) => self.traps.get(*number as usize),
-            UsedPlaceholder::File(place) => {
-                let path = origin_of(view, as_path(place.to_bytes()));
-                let directory = word(path.parent().unwrap_or(&path));
-                return format!(
-                    "{CAUSE} {}, which belongs to another row. To give all rows to each chunk, add \
-                     --input {directory}",
-                    path.display()
-                );
-            }
+            UsedPlaceholder::Trap(number) => self.traps.get(*number as usize).cloned(),
+            UsedPlaceholder::File(place) => Some(MissingFile::OfRow(origin_of(
+                view,
+                as_path(place.to_bytes()),
+            ))),
             UsedPlaceholder::Unknown => None,
         };
 
-        match missing {
-            Some(MissingFile::Path(path)) => format!(
-                "{CAUSE} {}. Add --input {word}, or hide it: zg allow --hide {word}",
-                path.display(),
-                word = word(path)
+        let (what, path) = match &missing {
+            Some(MissingFile::Path(path)) => (path.display().to_string(), &**path),
+            Some(MissingFile::Inside(path)) => (format!("a file in {}", path.display()), &**path),
+            Some(MissingFile::OfRow(path)) => (
+                format!("{}, which belongs to another row", path.display()),
+                path.parent().unwrap_or(path),
             ),
-            Some(MissingFile::Inside(path)) => format!(
-                "{CAUSE} a file in {}. Add --input {}",
-                path.display(),
-                word(path)
-            ),
-            None => format!(
-                "{CAUSE} the files of other rows, and the program has used their directories too \
-                 often to be checked. Add --input for them, or --no-input"
-            ),
+            None => {
+                return "this worker has no copy of the files of other rows, and has lost track of \
+                        their use. Add --input for their directory"
+                    .to_owned();
+            }
+        };
+
+        let word = bytes_text(&shell_word(path.as_os_str().as_bytes(), false));
+        let is_in_folder = view.folder().is_some_and(|it| path.starts_with(it));
+        let mut cure = if isolation.has_sandbox() || is_in_folder {
+            format!("Add --input {word}")
+        } else {
+            format!("Move it into your project, or use the worker's own: zg allow --shared {word}")
+        };
+        if matches!(missing, Some(MissingFile::Path(_))) {
+            cure += &format!(". To run without it: zg allow --hide {word}");
         }
+        format!("this worker cannot mount your files, and has no copy of {what}. {cure}")
     }
 }
 

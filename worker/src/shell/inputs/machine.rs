@@ -24,6 +24,12 @@ pub(crate) enum Unfit {
     )]
     NamesFolder { file: PathBuf, folder: PathBuf },
     #[error(
+        "its command names a path in {}, but this worker has no sandbox, so your home is at another \
+         path. Use paths relative to the folder",
+        .0.display()
+    )]
+    NamesHome(PathBuf),
+    #[error(
         "its venv needs Python {needed}, but {found}. Use an environment with its own Python, such as conda's"
     )]
     Python { needed: String, found: String },

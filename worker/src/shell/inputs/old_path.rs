@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use content::Wanted;
 use sandbox::relocation::{TEXT_SIZE_MAX, is_text, names_path};
-use wire::job::{Project, STDIN_PATH, as_path};
+use wire::job::{JobSpec, Project, STDIN_PATH, as_path};
 use wire::tree::Tree;
 use wire::view::JobView;
 
@@ -35,12 +35,23 @@ impl Stager {
     /// Returns why the job cannot run at another path than its folder, if it cannot.
     pub(super) fn check_old_path(
         &self,
-        project: &Project,
+        spec: &JobSpec,
         layout: &InputLayout,
     ) -> Result<Option<Unfit>, InputError> {
+        let project = &spec.project;
         if project.folder.is_none() {
             return Ok(None);
         }
+
+        let home = project.view.as_ref().and_then(JobView::home);
+        let absent_home = home.filter(|home| !home.is_dir());
+        let mut arguments = spec.command.arguments.iter().skip(1);
+        if let Some(home) = absent_home
+            && arguments.any(|argument| names_path(argument, home.as_os_str().as_bytes()))
+        {
+            return Ok(Some(Unfit::NamesHome(home.to_owned())));
+        }
+
         self.fetch_ahead(layout.in_work().map(|(_, input)| input))?;
 
         let mut files = Vec::new();
@@ -58,9 +69,6 @@ impl Stager {
         files.retain(|file| (1..=TEXT_SIZE_MAX).contains(&file.length));
         // Git's logs name paths, but no program opens them because of that.
         files.retain(|file| !file.path.starts_with(".git/logs"));
-
-        let home = project.view.as_ref().and_then(JobView::home);
-        let absent_home = home.filter(|home| !home.is_dir());
 
         for file in files {
             let mut content = Vec::new();

@@ -6,6 +6,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
@@ -115,6 +116,11 @@ impl StagedJob {
 
     pub(crate) fn copied_view(&self) -> Option<&CopiedView> {
         self.view.as_ref()?.copied.as_ref()
+    }
+
+    /// Follows the links of the job's view in an absolute path.
+    pub(crate) fn real_path(&self, path: &Path) -> Option<PathBuf> {
+        Some(self.view.as_ref()?.resolve(path))
     }
 
     fn unfit(why: Unfit) -> Self {
@@ -282,7 +288,7 @@ impl Stager {
         // With `--no-sandbox`, the user has asked for the paths of the machine.
         if !isolation.is_confined()
             && !job.spec.host.no_sandbox
-            && let Some(why) = self.check_old_path(&job.spec.project, &layout)?
+            && let Some(why) = self.check_old_path(&job.spec, &layout)?
         {
             return Ok(StagedJob::unfit(why));
         }
@@ -307,7 +313,7 @@ impl Stager {
         self.job = run.inputs;
         run.row = self.row(&run).map_err(|error| error.about("the table"))?;
         let layout = isolation
-            .has_inputs_for_each(&run.job)
+            .has_inputs_for_each(&run)
             .then(|| self.chunk_layout(&run, isolation))
             .transpose()?;
 

@@ -341,7 +341,8 @@ impl StagedView {
                 inputs.push(self.input_at(&path, place_of(&to))?);
             }
 
-            if self.copied.as_ref().is_some_and(CopiedView::withholds_rows) {
+            // The job's other files are hard links then, which `gzip` refuses.
+            if self.copied.is_some() {
                 let place = input_path(&self.spec, &self.resolve(&path));
                 at_own_paths.push(self.input_at(&path, place)?);
             }

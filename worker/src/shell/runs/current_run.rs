@@ -105,7 +105,7 @@ impl CurrentRun {
     pub(super) fn note_missed(&mut self, used: &UsedPlaceholder) {
         let view = self.run.job.spec.project.view.as_ref();
         let copied = self.run.staged.copied_view().zip(view);
-        self.note = copied.map(|(copied, view)| copied.explain(view, used));
+        self.note = copied.map(|(copied, view)| copied.explain(view, self.isolation, used));
     }
 
     /// Set if its folder is at another path, in the slot at `slot`.

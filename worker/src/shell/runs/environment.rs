@@ -9,6 +9,7 @@ use sandbox::{CLUSTER_USER_HOME, SLOT, c_string};
 use wire::NodeId;
 use wire::job::{LINE_COLUMN, MountKind, column_variable};
 use wire::resources::thousandths_text;
+use wire::view::JobView;
 
 use super::chunk_run::{ChunkRun, working_directory};
 use super::error::ProgramError;
@@ -81,7 +82,9 @@ impl BaseEnvironment {
         for (name, value) in &spec.command.environment {
             // The value may be a list of paths, as in `PYTHONPATH`.
             let parts = value.split(|byte| *byte == b':');
-            let parts: Vec<_> = parts.map(|part| run.relocated(part, zg)).collect();
+            let parts: Vec<_> = parts
+                .map(|part| run.in_variable(part, isolation, zg))
+                .collect();
             variables.set(name, &parts.join(&b':'));
         }
         for (name, value) in &run.secrets {
@@ -101,7 +104,8 @@ impl BaseEnvironment {
         for (name, value) in self.run_variables(run, zg, directory, image)? {
             variables.set(name.as_bytes(), &value);
         }
-        if let Some(home) = run.moved_home(isolation, zg) {
+        let home = spec.project.view.as_ref().and_then(JobView::home);
+        if let Some(home) = home.and_then(|home| run.moved(home, isolation, zg)) {
             variables.set(b"HOME", home.as_os_str().as_bytes());
         }
 

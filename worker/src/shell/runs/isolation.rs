@@ -7,7 +7,8 @@ use wire::SandboxLevel;
 use wire::job::{MountKind, Project};
 use wire::view::JobView;
 
-use crate::core::JobDetails;
+use super::chunk_run::ChunkRun;
+use crate::shell::inputs::copied_view::CopiedView;
 
 /// What gives a run with inputs a working directory of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -62,14 +63,22 @@ impl Isolation {
         self.has_sandbox() || self.has_image
     }
 
-    /// True if each chunk of the job has inputs of its own. A mounted view has the files of all
-    /// rows.
-    pub(crate) fn has_inputs_for_each(self, job: &JobDetails) -> bool {
-        let is_mounted = matches!(self.view, Some(ViewMode::Whole | ViewMode::Folder));
-        let mut results = job.spec.inputs.results.iter();
-        let mut inputs = job.spec.project.chunk_inputs.iter();
+    /// True if each chunk of this run's job has inputs of its own.
+    pub(crate) fn has_inputs_for_each(self, run: &ChunkRun) -> bool {
+        let project = &run.job.spec.project;
+        let withholds_rows = run
+            .staged
+            .copied_view()
+            .is_some_and(CopiedView::withholds_rows);
+        // Without a sandbox, the machine must have the rows that lie outside the folder.
+        let mut mounts = project.mounts.iter();
+        let checks_rows = !self.is_confined() && mounts.any(|it| it.kind == MountKind::ChunkFiles);
+        let has_all_rows = self.view.is_some() && !withholds_rows && !checks_rows;
+
+        let mut results = run.job.spec.inputs.results.iter();
+        let mut inputs = project.chunk_inputs.iter();
         results.any(|result| result.is_same_chunk)
-            || inputs.any(|it| it.to.is_some() || !is_mounted)
+            || inputs.any(|it| it.to.is_some() || !has_all_rows)
     }
 
     /// The directory of the job's folder, relative to `/zg`.

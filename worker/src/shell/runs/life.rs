@@ -41,9 +41,6 @@ impl Shell {
     ) {
         run.node = self.runs.environment.name.clone();
         let isolation = self.runs.isolation_of(&run.job);
-        if isolation.has_inputs_for_each(&run.job) {
-            run.inputs = JobId::now();
-        }
 
         let slot = self.runs.slots.open(index, &self.directory);
         // It may have been sold before a restart with other settings.
@@ -62,6 +59,9 @@ impl Shell {
         if let Some(why) = run.staged.unfit.clone() {
             slot.current = Some(CurrentRun::new(run, isolation));
             return self.give_up(index, format!("cannot run the program: {why}"));
+        }
+        if isolation.has_inputs_for_each(&run) {
+            run.inputs = JobId::now();
         }
 
         let table = &run.job.spec.table;

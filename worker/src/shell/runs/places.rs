@@ -189,11 +189,29 @@ impl ChunkRun {
         )
     }
 
-    /// The copy of the home, for a program without a sandbox. `zg` is the slot's directory.
-    pub(super) fn moved_home(&self, isolation: Isolation, zg: &Path) -> Option<PathBuf> {
-        let view = self.view()?;
+    /// The copy of a path of the view, for a program without a sandbox. `zg` is the slot's directory.
+    pub(super) fn moved(&self, path: &Path, isolation: Isolation, zg: &Path) -> Option<PathBuf> {
         let has_moved = !isolation.is_confined() && !self.job.spec.host.no_sandbox;
-        has_moved.then_some(zg.join(place_of(view, view.home()?)))
+        let view = self.view().filter(|_| has_moved && path.is_absolute())?;
+
+        let real = self.staged.real_path(path)?;
+        view.root_of(&real)?;
+        Some(zg.join(place_of(view, &real)))
+    }
+
+    /// A path in a variable, as the program has to get it. Software stays at its own path.
+    pub(super) fn in_variable(&self, path: &[u8], isolation: Isolation, zg: &Path) -> Vec<u8> {
+        let project = &self.job.spec.project;
+        let mut mounts = project.mounts.iter();
+        let is_software = mounts.any(|mount| {
+            mount.kind != MountKind::ChunkFiles && as_path(path).starts_with(mount.path())
+        });
+
+        let is_in_rest = !is_software && project.in_folder(as_path(path)).is_none();
+        match self.moved(as_path(path), isolation, zg) {
+            Some(moved) if is_in_rest => moved.into_os_string().into_encoded_bytes(),
+            Some(_) | None => self.relocated(path, zg),
+        }
     }
 
     /// `None` if the job has no view.

@@ -56,7 +56,13 @@ impl ViewPlanner<'_> {
                 .map(PathBuf::as_path)
                 .chain([self.folder]);
             let is_copied = copied.any(|it| real.starts_with(it));
-            if !is_copied && self.scan[id].metadata.is_dir() && !self.scan.is_complete(id) {
+            // `cd ~` or `echo $HOME` must not need all of the home.
+            let is_around = self.wanted.is_above_user(real);
+            if !is_copied
+                && !is_around
+                && self.scan[id].metadata.is_dir()
+                && !self.scan.is_complete(id)
+            {
                 self.left.push(id);
             }
         }
