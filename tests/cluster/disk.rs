@@ -35,7 +35,6 @@ fn a_chunk_that_fills_the_disk_fails_alone_and_says_why() {
     ];
     for flood in floods {
         let job = dev.submit(&[
-            "--no-input",
             "--retries",
             "2",
             "--",

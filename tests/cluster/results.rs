@@ -640,7 +640,7 @@ fn results_of_a_large_array_are_listed_on_first_access() {
     let dev = Dev::start(1);
     let make = "test $ZG_CHUNK = 7 || { mkdir d; echo $ZG_CHUNK > d/part; }
         test $ZG_CHUNK != 9 || printf end | dd of=sparse bs=1M seek=3 2>/dev/null";
-    let parts = dev.submit(&["--no-input", "--array", "1-1100", "--", "sh", "-c", make]);
+    let parts = dev.submit(&["--array", "1-1100", "--", "sh", "-c", make]);
     dev.expect_finished(&parts);
 
     let input = format!("job:{parts}:parts");
