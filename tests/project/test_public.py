@@ -231,6 +231,8 @@ def test_a_model_comes_from_the_cache_of_hugging_face(ann):
     make_venv(ann, "onnxruntime", "huggingface_hub<1")
     install(ann, f'.venv/bin/python -c "from huggingface_hub import *; {ONNX_MODEL}"')
     ann.profile += "export HF_HUB_OFFLINE=1; "
+    # onnxruntime keeps an id of the computer there, which is worth a question.
+    ann.ok("mkdir -p ~/.cache/Microsoft && zg allow ~/.cache/Microsoft")
 
     compare(ann, "python embed.py", r"vector .*")
 
