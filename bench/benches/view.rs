@@ -11,16 +11,15 @@ use bench::{BenchCluster, Pair};
 const FILES: usize = 2_000;
 const CHUNKS: usize = 500;
 
-fn run(cluster: &BenchCluster, project: &Path, options: &[&str]) {
+const READS: &[&str] = &["cat", "0/0"];
+const WRITES: &[&str] = &["cp", "0/0", "copy"];
+
+fn run(cluster: &BenchCluster, project: &Path, options: &[&str], command: &[&str]) {
     let mut zg = cluster.zg();
     zg.current_dir(project);
     zg.env("HOME", project.parent().expect("it is in the home"));
 
-    let status = zg
-        .arg("run")
-        .args(options)
-        .args(["--", "cat", "0/0"])
-        .status();
+    let status = zg.arg("run").args(options).arg("--").args(command).status();
     assert!(status.expect("zg run starts").success(), "the job failed");
 }
 
@@ -39,16 +38,27 @@ fn main() {
     let cluster = BenchCluster::start(&["--phase", "1", "--workers", "1"]);
 
     println!("| | plain input | view | ratio |\n|---|---|---|---|");
-    for chunks in [1, CHUNKS] {
+    for (title, chunks, command) in [
+        ("one chunk", 1, READS),
+        ("500 chunks that read a file", CHUNKS, READS),
+        ("500 chunks that write one", CHUNKS, WRITES),
+    ] {
         let array = format!("--array=1-{chunks}");
-        let plain = || run(&cluster, &project, &[&array, "--no-input", "--input=."]);
-        let view = || run(&cluster, &project, &[&array]);
+        let plain = || {
+            run(
+                &cluster,
+                &project,
+                &[&array, "--no-input", "--input=."],
+                command,
+            )
+        };
+        let view = || run(&cluster, &project, &[&array], command);
         plain();
         view();
 
         let pair = Pair::measure(plain, view);
         let [plain, view] = [pair.baseline, pair.candidate].map(|time| time.as_secs_f64() * 1e3);
         let ratio = pair.speed_ratio();
-        println!("| {chunks} chunks | {plain:.0} ms | {view:.0} ms | {ratio:.2} |");
+        println!("| {title} | {plain:.0} ms | {view:.0} ms | {ratio:.2} |");
     }
 }
