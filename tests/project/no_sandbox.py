@@ -28,6 +28,8 @@ MUST_FAIL = {
         "zg job ls last",
         "python -c",
     ],
+    # It lies outside of the folder.
+    "test_a_conda_environment": ["python job.py", "pip --version"],
     "test_an_environment_that_a_job_has_built": ["--no-input -- say"],
     "test_each_chunk_gets_the_files_of_its_row": ["*/*.txt | zg", '"$PWD"/clips/1?.avi | zg'],
     "test_a_wrapper_script_finds_its_neighbours": [
