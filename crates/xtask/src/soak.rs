@@ -188,7 +188,11 @@ fn tools(arguments: &[&str]) -> Result {
 
 fn public(arguments: &[&str]) -> Result {
     setup::for_clusters()?;
-    setup::install(&["cmake", "default-jre-headless", "npm", "samtools"])?;
+    setup::install(&["cmake", "default-jre-headless", "samtools"])?;
+    // Debian's npm conflicts with a Node.js from elsewhere, which brings its own.
+    if output("npm", &["--version"]).is_err() {
+        setup::install(&["npm"])?;
+    }
     let python = setup::pytest()?;
 
     test::build()?;
