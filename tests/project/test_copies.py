@@ -26,6 +26,12 @@ def test_the_large_files_of_other_rows_are_listed_as_they_are(ann, large_rows):
     assert not (ann.home / "got").exists()
 
 
+def test_each_of_many_large_rows_gets_its_own_file(ann):
+    ann.ok("mkdir d; head -c 40000000 /dev/urandom | split -b 200000 - d/")
+
+    ann.ok("zg run -k --each-file 'd/*' -- cksum {file}", ann.ok("cksum d/*"))
+
+
 @pytest.mark.parametrize(
     "use",
     [

@@ -305,6 +305,10 @@ def test_rows_behind_a_link_are_allowed_with_one_command(ann):
     ann.ok("ln -s ~/data/raw raw")
     line = "zg run -k --each-file 'raw/*' -- cat {file}"
 
-    ann.fails(line, f"zg allow {ann.home}/data/raw. ")
-    ann.ok("zg allow ~/data/raw")
+    ann.fails(line, f"zg allow {ann.home}/data. ")
+    ann.ok("zg allow ~/data")
     ann.ok(line, "1\n2\n")
+
+    ann.write({"../.config/mine": "3\n"})
+    ann.ok("ln -s ~/.config/mine raw/c")
+    ann.fails(line, f"zg allow {ann.home}/.config/mine. ")

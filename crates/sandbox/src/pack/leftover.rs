@@ -56,12 +56,8 @@ impl<'a> Leftovers<'a> {
 
     /// True for a placeholder under any name, and for whatever has taken the place of one.
     pub(super) fn is_placeholder(&self, area: &Area, name: &[u8]) -> bool {
-        if !self
-            .order
-            .view
-            .as_ref()
-            .is_some_and(|it| it.has_sparse_files)
-        {
+        let view = self.order.view.as_ref();
+        if !view.is_some_and(|it| it.has_sparse_files) {
             return false;
         }
 

@@ -12,7 +12,7 @@ use client::report::Failure;
 use client::request::Text;
 use client::{FileSet, JobRequest, LinkRule, WalkRules};
 use wire::job::{CHUNK_FILES_PATH, FilePlace, MountKind, SpecError, can_be_covered, check_path};
-use wire::view::looks_private;
+use wire::view::{JobView, ViewRoot};
 
 use super::chunk_files::{chunk_directories, unreachable_files};
 use super::{JobFiles, PlannedTree, ProjectPlan, mount};
@@ -243,16 +243,29 @@ pub(crate) fn refusal(name: &str, entry: &LocalEntry) -> Failure {
         Rule::Send | Rule::Shared => "is not a regular file",
         Rule::Ask => "needs your consent",
     };
-    // A link may lead to the directory of a thousand rows.
-    let is_one_of_many = entry.needs_consent() && !looks_private(&entry.path);
-    let home = crate::view::places::home().unwrap_or_default();
-    let directory = entry
-        .path
-        .parent()
-        .filter(|it| is_one_of_many && !home.starts_with(it));
-
     Failure::usage(format!("{name} cannot be sent: {path} {why}")).hint(format!(
         "To allow it: zg allow {}. To leave it out, list it in .zgignore",
-        quoted(directory.unwrap_or(&entry.path))
+        quoted(path_to_allow(entry))
     ))
+}
+
+/// The path that a question about this file would name, since it may be one of a thousand rows.
+fn path_to_allow(entry: &LocalEntry) -> PathBuf {
+    let home = crate::view::places::home().filter(|home| entry.path.starts_with(home));
+    let directory = entry.path.parent().filter(|it| can_be_covered(it));
+    let root = home.as_deref().or(directory);
+    let Some(root) = root.filter(|_| entry.needs_consent()) else {
+        return entry.path.clone();
+    };
+
+    let bytes = |path: &Path| path.as_os_str().as_encoded_bytes().to_vec();
+    let view = JobView {
+        home: home.as_deref().map(bytes),
+        roots: vec![ViewRoot {
+            path: bytes(root),
+            real: bytes(root),
+        }],
+        ..JobView::default()
+    };
+    view.path_to_allow(&entry.path).to_owned()
 }

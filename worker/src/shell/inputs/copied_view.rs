@@ -45,23 +45,21 @@ pub(crate) struct CopiedView {
     /// What each trap stands for.
     traps: Vec<MissingFile>,
     /// The directories with sparse files, relative to `/zg`.
-    watched: BTreeSet<PathBuf>,
+    pub(super) watched: BTreeSet<PathBuf>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 enum MissingFile {
+    #[error("{}", .0.display())]
     Path(PathBuf),
     /// One of the many entries of this directory.
+    #[error("a file in {}", .0.display())]
     Inside(PathBuf),
+    #[error("{}, which belongs to another row", .0.display())]
     OfRow(PathBuf),
 }
 
 impl CopiedView {
-    /// True if chunks lack the files of other rows.
-    pub(crate) fn withholds_rows(&self) -> bool {
-        !self.watched.is_empty()
-    }
-
     /// `zg` is the slot's directory as the program sees it.
     pub(crate) fn order(
         &self,
@@ -90,50 +88,56 @@ impl CopiedView {
     ) -> String {
         let missing = match used {
             UsedPlaceholder::Trap(number) => self.traps.get(*number as usize).cloned(),
-            UsedPlaceholder::File(place) => Some(MissingFile::OfRow(origin_of(
-                view,
-                as_path(place.to_bytes()),
-            ))),
+            UsedPlaceholder::File(place) => {
+                let path = origin_of(view, as_path(place.to_bytes()));
+                Some(MissingFile::OfRow(path))
+            }
             UsedPlaceholder::Unknown => None,
         };
 
-        let (what, path) = match &missing {
-            Some(MissingFile::Path(path)) => (path.display().to_string(), &**path),
-            Some(MissingFile::Inside(path)) => (format!("a file in {}", path.display()), &**path),
-            Some(MissingFile::OfRow(path)) => (
-                format!("{}, which belongs to another row", path.display()),
-                path.parent().unwrap_or(path),
+        match missing {
+            Some(missing) => format!(
+                "this worker cannot mount your files, and has no copy of {missing}. {}",
+                missing.cure(view, isolation)
             ),
-            None => {
-                return "this worker has no copy of the files of other rows, and has lost track of \
-                        their use. Add --input for their directory"
-                    .to_owned();
-            }
-        };
+            None => "this worker has no copy of the files of other rows, and has lost track of \
+                     their use. Add --input for their directory"
+                .to_owned(),
+        }
+    }
+}
 
+impl MissingFile {
+    fn cure(&self, view: &JobView, isolation: Isolation) -> String {
+        let path = match self {
+            Self::Path(path) | Self::Inside(path) => path,
+            Self::OfRow(path) => path.parent().unwrap_or(path),
+        };
         let word = bytes_text(&shell_word(path.as_os_str().as_bytes(), false));
+
         let is_in_folder = view.folder().is_some_and(|it| path.starts_with(it));
         let mut cure = if isolation.has_sandbox() || is_in_folder {
             format!("Add --input {word}")
         } else {
             format!("Move it into your project, or use the worker's own: zg allow --shared {word}")
         };
-        if matches!(missing, Some(MissingFile::Path(_))) {
+
+        if matches!(self, Self::Path(_)) {
             cure += &format!(". To run without it: zg allow --hide {word}");
         }
-        format!("this worker cannot mount your files, and has no copy of {what}. {cure}")
+        cure
     }
 }
 
 /// The place of a real path of the view, relative to `/zg`.
-pub(crate) fn place_of(view: &JobView, path: &Path) -> PathBuf {
+pub(crate) fn place_of_copy(view: &JobView, path: &Path) -> PathBuf {
     match view.folder().and_then(|it| path.strip_prefix(it).ok()) {
         Some(inner) => Path::new("work").iter().chain(inner).collect(),
         None => place_in_view(path),
     }
 }
 
-/// The inverse of `place_of`.
+/// The inverse of `place_of_copy`.
 fn origin_of(view: &JobView, place: &Path) -> PathBuf {
     match place.strip_prefix("work").ok().zip(view.folder()) {
         Some((inner, folder)) => folder.join(inner),
@@ -143,7 +147,7 @@ fn origin_of(view: &JobView, place: &Path) -> PathBuf {
 
 /// The input path of a real path of the view.
 pub(super) fn input_path(view: &JobView, path: &Path) -> Vec<u8> {
-    let place = Path::new("zg").join(place_of(view, path));
+    let place = Path::new("zg").join(place_of_copy(view, path));
     place.into_os_string().into_encoded_bytes()
 }
 
@@ -221,7 +225,7 @@ impl<'a> ViewCopier<'a> {
             }
 
             let directory = path.parent().expect("a file has a directory");
-            let watched = place_of(&staged.spec, directory);
+            let watched = place_of_copy(&staged.spec, directory);
             self.copied.watched.insert(watched);
             sparse_files.push(SparseFile {
                 path: path.strip_prefix(top).expect("it is below").to_owned(),
@@ -303,7 +307,7 @@ impl<'a> ViewCopier<'a> {
         if self.isolation.has_sandbox() {
             return Path::new(TRAPS).join(name);
         }
-        let place = place_of(&self.staged.spec, path);
+        let place = place_of_copy(&self.staged.spec, path);
         way_up(&place).join(TRAPS_LINK).join(name)
     }
 }

@@ -271,7 +271,10 @@ impl Stager {
 
         key.add("tree", &[&input.path]);
         for file in &input.sparse_files {
-            key.add("sparse", &[&file.length.to_le_bytes()]);
+            key.add(
+                "sparse",
+                &[&file.length.to_le_bytes(), &file.mode.to_le_bytes()],
+            );
         }
 
         let decode = |bytes| Tree::decode(bytes).map_err(|error| error.to_string());

@@ -3,7 +3,8 @@
 //!
 //! A program that follows such a path finds nothing, or the worker's own version of the project,
 //! and what it writes there is no result. So none of the user's text files may name it, nor her
-//! home if the machine does not have that. They are never changed; only environments are (`crates/sandbox/src/relocation.rs`).
+//! home if the machine does not have that. They are never changed; only environments are
+//! (`crates/sandbox/src/relocation.rs`).
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};

@@ -118,6 +118,11 @@ impl StagedJob {
         self.view.as_ref()?.copied.as_ref()
     }
 
+    /// True if chunks lack the files of other rows.
+    pub(crate) fn withholds_rows(&self) -> bool {
+        self.copied_view().is_some_and(|it| !it.watched.is_empty())
+    }
+
     /// Follows the links of the job's view in an absolute path.
     pub(crate) fn real_path(&self, path: &Path) -> Option<PathBuf> {
         Some(self.view.as_ref()?.resolve(path))
@@ -295,8 +300,7 @@ impl Stager {
 
         // The mount of a user is in a namespace which only sandboxes enter, and it has no sparse files.
         let can_enter = isolation.is_confined() || geteuid().is_root();
-        let has_sparse_files = staged.copied_view().is_some_and(CopiedView::withholds_rows);
-        staged.is_written = self.context.mount.is_none() || !can_enter || has_sparse_files;
+        staged.is_written = self.context.mount.is_none() || !can_enter || staged.withholds_rows();
         staged.copy_size = self.copy_size(&layout, &staged, isolation)?;
         staged.shared_inputs = self.show(job, layout, &staged, isolation, None)?;
         self.check_room_for_copy(staged.copy_size)?;

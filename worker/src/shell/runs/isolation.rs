@@ -8,7 +8,6 @@ use wire::job::{MountKind, Project};
 use wire::view::JobView;
 
 use super::chunk_run::ChunkRun;
-use crate::shell::inputs::copied_view::CopiedView;
 
 /// What gives a run with inputs a working directory of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -66,10 +65,7 @@ impl Isolation {
     /// True if each chunk of this run's job has inputs of its own.
     pub(crate) fn has_inputs_for_each(self, run: &ChunkRun) -> bool {
         let project = &run.job.spec.project;
-        let withholds_rows = run
-            .staged
-            .copied_view()
-            .is_some_and(CopiedView::withholds_rows);
+        let withholds_rows = run.staged.withholds_rows();
         // Without a sandbox, the machine must have the rows that lie outside the folder.
         let mut mounts = project.mounts.iter();
         let checks_rows = !self.is_confined() && mounts.any(|it| it.kind == MountKind::ChunkFiles);

@@ -13,7 +13,7 @@ use wire::view::JobView;
 use super::chunk_run::ChunkRun;
 use super::isolation::{Isolation, ViewMode, place_in_view};
 use crate::shell::directory::Directory;
-use crate::shell::inputs::copied_view::{CopiedView, place_of};
+use crate::shell::inputs::copied_view::place_of_copy;
 
 /// Nothing that programs write to this directory of the home is kept.
 pub(crate) const CACHE: &str = ".cache";
@@ -133,7 +133,7 @@ impl ChunkRun {
             if software.iter().any(|it| real.starts_with(it)) {
                 shown_input(&files, real, at)
             } else {
-                again(&Path::new(SLOT).join(place_of(view, real)), at)
+                again(&Path::new(SLOT).join(place_of_copy(view, real)), at)
             }
         };
 
@@ -196,7 +196,7 @@ impl ChunkRun {
 
         let real = self.staged.real_path(path)?;
         view.root_of(&real)?;
-        Some(zg.join(place_of(view, &real)))
+        Some(zg.join(place_of_copy(view, &real)))
     }
 
     /// A path in a variable, as the program has to get it. Software stays at its own path.
@@ -252,10 +252,7 @@ impl ChunkRun {
             outer,
             dropped: c_paths(dropped.iter().map(PathBuf::as_path))?,
             roots: c_paths(roots)?,
-            has_sparse_files: self
-                .staged
-                .copied_view()
-                .is_some_and(CopiedView::withholds_rows),
+            has_sparse_files: self.staged.withholds_rows(),
         }))
     }
 }
