@@ -90,6 +90,84 @@ def test_a_command_that_names_a_directory_outside_the_project_is_refused(cluster
         ann.ok("zg run --input ~/data --shell 'find ~/data -type f | wc -l'", "1\n")
 
 
+@pytest.mark.parametrize(
+    "line, script",
+    [
+        ("sh use", "find ~/data -type f | wc -l"),
+        ("sh use", 'D=../data\nn=$(find "${D}" \\\n  -type f | wc -l); echo $n'),
+        ("sh use", "du -sb $DATA | cut -f1"),
+        ("sh use", "find .. -name a | wc -l"),
+        ("sh use", "stat -c %s ~/loose"),
+        ("sh use", "grep -rl 1 ~"),
+        ("sh use", "ls -al .. | grep -c ^d"),
+        ("sh use", "cp -r ../data $TMPDIR/copy; ls $TMPDIR"),
+        ("sh use", 'find "../raw data" -type f | wc -l'),
+        ("sh use", 'for d in ~/data; do find "$d" -type f | wc -l; done'),
+        ("sh use", 'D=${NONE:-$HOME/data}; find "$D" -type f | wc -l'),
+        ("sh use", "du -sb ~/d*"),
+        ("sh use", "sh inner.sh"),
+        ("sh use", "scripts/count"),
+        ("make -s -C scripts", ""),
+        ("make -s", ""),
+        ("python3 use", "import os; os.system('find ../data -type f | wc -l')"),
+        ("--shell 'find ~ -name a | wc -l'", ""),
+    ],
+)
+def test_a_script_that_examines_the_rest_of_the_home_is_refused(ann, line, script):
+    makefile = "D := ../data\nall:\n\t@echo $(words $(shell find $(D) -type f))\n"
+    ann.write({"../data/deep/a": "1\n", "../loose": "2\n", "use": f"{script}\n"})
+    ann.write({"inner.sh": "tar cf - ../data | tar tf - | wc -l\n", "Makefile": makefile})
+    ann.write({"scripts/Makefile": "all:\n\t@find $(HOME)/data\n", "../raw data/a": "3\n"})
+    ann.write({"scripts/count": '#!/bin/sh\nfind "$(dirname "$0")/../../data" | wc -l\n'})
+    ann.ok(r"printf '# \351\n' >> scripts/count; chmod +x scripts/count")
+    ann.profile = "export DATA=~/data; "
+
+    ann.fails(f"zg run {line}", "outside the project: send them with --input", str(ann.home))
+
+
+def test_a_walk_from_the_home_is_refused(ann):
+    ann.write({"../data/a": "1\n"})
+
+    ann.fails("cd && zg run --shell 'find -name a | wc -l'", "--input")
+    ann.fails("cd && zg run --shell 'du -sb data'", "--input")
+
+
+def test_a_script_may_examine_what_is_copied(cluster, ann):
+    script = "# find ~/data\nfind . -name a; stat -c %s d/a; cd ..\n"
+    ann.write({"../data/a": "1\n", "d/a": "2\n", "use.sh": script, "out.sh": "find ../data\n"})
+
+    ann.ok("zg run -- sh use.sh", ann.ok("sh use.sh"))
+    if "namespaces" not in cluster.lacks:
+        ann.ok("zg run --input ~/data -- sh out.sh", ann.ok("sh out.sh"))
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "make -s",
+        "sh say.sh",
+        "wc -l README",
+        "sh up.sh",
+    ],
+)
+def test_a_mention_of_a_walker_refuses_no_job(ann, line):
+    makefile = "all:\n\t@echo 1\ndist:\n\ttar zcf ../a.tgz -C .. a; tar xf - -C $(HOME)\n"
+    ann.write({"../data/a": "1\n", "src/a": "", "Makefile": makefile})
+    ann.write({"say.sh": 'echo "Could not find config in $HOME" > /dev/null\n'})
+    ann.write({"README": "You can find the data in ~/data or in ..\n"})
+    ann.write({"up.sh": "cd src && ls -la .. | wc -l\n"})
+
+    ann.ok(f"zg run -- {line}", ann.ok(line))
+
+
+def test_the_cure_for_a_refused_script_works(ann):
+    ann.write({"../data/a": "1\n", "use.sh": "find ~/data 2> /dev/null || echo hidden\n"})
+
+    ann.fails("zg run -- sh use.sh", f"zg allow --hide {ann.home}/data")
+    ann.ok("zg allow --hide ~/data")
+    ann.ok("zg run -- sh use.sh", "hidden\n")
+
+
 def test_a_command_may_name_the_home(ann):
     ann.write({"../data/a": "1\n"})
 
@@ -103,7 +181,7 @@ def test_a_pattern_in_the_home_does_not_count_nothing(ann):
 
 
 def test_a_copy_of_a_placeholder_is_no_result(ann):
-    ann.write({"../data/a": "1\n", "use.sh": "cp -r ~/data copy\n"})
+    ann.write({"../data/a": "1\n", "use.sh": "cp -P ~/data copy\n"})
 
     ann.fails("zg run -- sh use.sh", "'copy' is not kept")
 
@@ -180,7 +258,7 @@ def test_a_directory_beside_a_project_in_tmp_is_not_missed_silently(ann):
 
 def test_large_rows_outside_the_project_have_their_neighbours(cluster, ann, large_rows):
     ann.ok("mv d ../d")
-    ann.write({"use.sh": 'cksum "$1"; find ../d -type f -size +1M | wc -l\n'})
+    ann.write({"use.sh": 'cksum "$1"; ls ../d; ls -go ../d/*.bin | cut -d" " -f3\n'})
     ann.write({"notes.sh": "cat ../d/notes; true\n"})
     run = "zg run -k --each-file '../d/*.bin'"
 
@@ -190,3 +268,4 @@ def test_large_rows_outside_the_project_have_their_neighbours(cluster, ann, larg
     local = ann.ok("for file in ../d/*.bin; do sh use.sh $file; done")
     ann.ok(f"{run} -- sh use.sh {{file}}", local)
     ann.fails(f"{run} -- sh notes.sh", f"no copy of {ann.home}/d/notes.")
+    ann.fails(f"{run} --shell 'find ../d -type f'", "--input", f"{ann.home}/d")

@@ -6,6 +6,7 @@ mod chunk_files;
 mod command_paths;
 mod plain;
 mod variables;
+mod walked_paths;
 
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -26,6 +27,7 @@ pub(crate) use chunk_files::chunk_directories;
 pub(crate) use command_paths::CommandPaths;
 pub(crate) use plain::{placed_inputs, refusal};
 pub use variables::{is_own_variable, settle_variables};
+pub(crate) use walked_paths::walked_paths;
 
 /// Number of paths that a note lists.
 const LISTED_MAX: usize = 5;

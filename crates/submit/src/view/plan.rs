@@ -100,7 +100,7 @@ pub(crate) fn plan(
     planner.store_settings();
     planner.store_hints(&hints, &other_hints);
     planner.list_surroundings(&placed);
-    planner.leave_named_directories();
+    planner.leave_unwatched();
     if let Some(error) = planner.scan.error.take() {
         return Err(error.into());
     }
@@ -370,7 +370,7 @@ impl<'a> ViewPlanner<'a> {
             () => Copying::Ready,
         };
         if copying == Copying::Impossible {
-            self.plan.left = Some(self.left_names());
+            self.plan.left = Some(self.left_text());
         }
 
         let view = JobView {

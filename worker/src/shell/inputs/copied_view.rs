@@ -287,7 +287,7 @@ impl<'a> ViewCopier<'a> {
 
     /// The target of the placeholder at this path.
     fn trap_for(&mut self, path: &Path) -> PathBuf {
-        // A link to itself, whose use fails without ending the run. Only git's objects get one.
+        // A container cannot be watched, so the client keeps a job that needs traps from it.
         if self.isolation.has_image {
             return path.file_name().unwrap_or_default().into();
         }

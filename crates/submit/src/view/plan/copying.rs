@@ -3,10 +3,11 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use client::escape::quoted;
 use wire::job::{MountKind, without_dots};
 
 use super::ViewPlanner;
-use crate::project::{listed, mount};
+use crate::project::{listed, mount, walked_paths};
 use crate::view::places::lift;
 use crate::view::scan::EntryId;
 
@@ -37,32 +38,47 @@ impl ViewPlanner<'_> {
         )
     }
 
-    /// Keeps the job from workers that cannot mount if its command names a directory that they would
-    /// have only a part of. `find` or `du` would not notice.
-    pub(super) fn leave_named_directories(&mut self) {
+    /// `left_names`, with the cure for a path that no `.zgignore` of the project reaches.
+    pub(super) fn left_text(&self) -> String {
+        let mut paths = self.left.iter().map(|id| &self.scan[*id].path);
+        let is_outside =
+            |path: &&PathBuf| self.wanted.project.iter().all(|it| !path.starts_with(it));
+
+        let mut text = self.left_names();
+        if let Some(path) = paths.find(is_outside) {
+            text += &format!(
+                ". The command or its scripts name this path; to run without it: zg allow --hide {}",
+                quoted(path)
+            );
+        }
+        text
+    }
+
+    /// Keeps the job from workers that cannot mount if they might miss files without noticing: those
+    /// that `find` or `du` is pointed at, and any in an image.
+    pub(super) fn leave_unwatched(&mut self) {
+        if self.request.image.is_some() {
+            self.left.extend(&self.left_objects);
+        }
         if self.request.no_sandbox {
             return;
         }
 
-        for path in &self.files.command.named {
-            let Some(id) = self.follow(path) else {
+        // `cd ~` or `echo $HOME` must not need all of the home.
+        let files = self.files;
+        let named = files.command.named.iter();
+        let named = named.filter(|it| it.is_dir() && !self.wanted.is_above_user(it));
+        let mut paths = walked_paths(self.request, &files.command, files.here);
+        paths.extend(named.cloned());
+
+        for path in paths {
+            let Some(id) = self.follow(&path) else {
                 continue;
             };
 
-            let real = &self.scan[id].path;
-            let mut copied = self
-                .copied
-                .iter()
-                .map(PathBuf::as_path)
-                .chain([self.folder]);
-            let is_copied = copied.any(|it| real.starts_with(it));
-            // `cd ~` or `echo $HOME` must not need all of the home.
-            let is_around = self.wanted.is_above_user(real);
-            if !is_copied
-                && !is_around
-                && self.scan[id].metadata.is_dir()
-                && !self.scan.is_complete(id)
-            {
+            let mut copied = self.copied.iter().chain(&self.wanted.project);
+            let is_copied = copied.any(|it| self.scan[id].path.starts_with(it));
+            if !is_copied && !self.scan.is_complete(id) {
                 self.left.push(id);
             }
         }
