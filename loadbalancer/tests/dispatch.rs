@@ -483,6 +483,30 @@ fn a_chunk_retried_by_another_primary_is_assigned_with_the_latest_attempt() {
 }
 
 #[test]
+fn a_new_primary_neither_kills_nor_repeats_a_retry_that_its_predecessor_has_started() {
+    let mut balancer = a_fresh_load_balancer();
+    let mut one = Worker::number(1);
+    balancer.snapshot(&[]);
+    balancer.grant_other(1);
+    balancer.register(&mut one);
+    balancer.submit(j(1), 1);
+    balancer.log(&[LogEvent::ChunksWaiting {
+        job: j(1),
+        attempt: 2,
+        wait_ms: 1_000,
+        ranges: vec![r(0, 1)],
+    }]);
+
+    balancer.grant(2);
+    one.epoch = 2;
+    let retry = running(j(1), r(0, 1), 2);
+    assert_eq!(balancer.inventory(&one, &[retry]), [""; 0]);
+
+    assert_eq!(balancer.wait_with(ms(1_100), &[&one]), [""; 0]);
+    assert_eq!(balancer.held(&one, j(1)), [r(0, 1)]);
+}
+
+#[test]
 fn a_placed_job_runs_only_on_its_nodes_even_if_they_serve_another_account() {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);

@@ -433,21 +433,28 @@ impl JobView {
         (range, attempt.unwrap_or(1))
     }
 
-    /// Sets the current attempt of the chunks in `range` that have not ended.
-    pub fn set_attempt(&mut self, range: ChunkRange, attempt: u32) {
-        // Only the primary ends retry delays. If this is a standby, the primary may already have
-        // started chunks that are still delayed here.
-        let started: Vec<ChunkRange> = self
-            .delayed
-            .values()
-            .flat_map(|delayed| delayed.ranges_in(range))
+    /// Ends the delays of the chunks in `range` that wait for this attempt or an earlier one.
+    ///
+    /// Only the primary ends retry delays by its clock. A standby learns from a worker or from the
+    /// log that the primary has assigned chunks which are still delayed here.
+    pub fn on_attempt_assigned(&mut self, range: ChunkRange, attempt: u32) {
+        let delayed = self.delayed.values().flat_map(|it| it.ranges_in(range));
+        let assigned: Vec<ChunkRange> = delayed
+            .flat_map(|run| self.attempts.pieces(run))
+            .filter_map(|(run, awaited)| (awaited <= attempt).then_some(run))
             .collect();
-        for run in started {
+
+        for run in assigned {
             for delayed in self.delayed.values_mut() {
                 delayed.remove(run);
             }
             self.release(run);
         }
+    }
+
+    /// Sets the current attempt of the chunks in `range` that have not ended.
+    pub fn set_attempt(&mut self, range: ChunkRange, attempt: u32) {
+        self.on_attempt_assigned(range, attempt);
         for run in self.pending.ranges_in(range) {
             self.attempts.insert(run, attempt);
         }

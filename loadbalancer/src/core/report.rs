@@ -216,6 +216,7 @@ impl LoadBalancer {
         else {
             return;
         };
+        view.on_attempt_assigned(range, attempt);
         for piece in view.pending.ranges_in(range).collect::<Vec<_>>() {
             view.unheld.remove(piece);
             worker.held.set(
@@ -396,6 +397,12 @@ impl LoadBalancer {
         seen: u64,
         is_complete: bool,
     ) -> Vec<(JobId, ChunkRange)> {
+        for item in items {
+            let view = self.log.jobs.get_mut(&item.job());
+            if let Some(view) = view.filter(|view| self.workers[&node].serves(view)) {
+                view.on_attempt_assigned(item.range(), item.attempt);
+            }
+        }
         let InventoryChunks { listed, ended } = self.classify_items(node, items);
 
         let worker = self

@@ -409,7 +409,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         symptom: "an old attempt ran again",
         edits: &[Edit {
             folder: BALANCER,
-            code: "for run in started {",
+            code: "for run in assigned {",
             replacement: "CODE if BUG { break; }",
         }],
     },
