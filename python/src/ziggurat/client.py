@@ -237,12 +237,19 @@ class Client:
 
     def submit_definition(self, definition: dict[str, Any]) -> Job:
         """Submits a job whose files are stored."""
-        submitted = self.request("POST", "/jobs", definition)
-
         zg = self.zg() if "view" in (definition.get("places") or {}) else None
-        if zg is not None:
-            zg.run("answer")
-        return Job(self, submitted["id"], submitted["number"])
+        submitted = self.request("POST", "/jobs", definition)
+        job = Job(self, submitted["id"], submitted["number"])
+
+        # The job exists now, so the caller must get it. Otherwise nobody would cancel it when
+        # Ctrl-C has ended `zg`.
+        try:
+            if zg is not None:
+                zg.run("answer")
+        except (ZigguratError, OSError) as error:
+            message = "ziggurat: job %s may wait for files from this computer: %s. Try: zg answer"
+            log.warning(message, job.number, error)
+        return job
 
     def count_slots(self, cpus: float = 1, gpus: float = 0) -> int:
         """The number of processes with so many CPUs and GPUs that the workers can run at a time,

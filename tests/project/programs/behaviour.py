@@ -4,6 +4,7 @@ import concurrent.futures
 import functools
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -254,3 +255,35 @@ def test_work_ends_with_its_program(body, number):
 
     assert {job["state"] for job in live()} <= {"stopping"}
     until(lambda: live() == [])
+
+
+def before_zg_answer(line, folder, monkeypatch):
+    """Runs a line of shell at the start of `zg answer`, which follows each accepted job."""
+    wrapper = folder / "zg"
+    wrapper.write_text(
+        f'#!/bin/sh\nif [ "$2" = answer ]; then {line}; fi\nexec {shutil.which("zg")} "$@"\n'
+    )
+    wrapper.chmod(0o755)
+    monkeypatch.setenv("PATH", str(folder), prepend=os.pathsep)
+
+
+def test_ctrl_c_cancels_a_job_that_was_just_accepted(tmp_path, monkeypatch):
+    # A terminal and Jupyter signal the whole process group.
+    before_zg_answer("kill -INT 0", tmp_path, monkeypatch)
+    program = f"import time, ziggurat\nwith ziggurat.Executor() as executor: {WAIT}"
+
+    child = subprocess.run([sys.executable, "-c", program], start_new_session=True, timeout=60)
+
+    assert child.returncode == -signal.SIGINT
+    newest = next(job for job in client.jobs(all=True) if job["name"] != "busy")
+    assert newest["name"] == "sleep" and newest["state"] in ("stopping", "canceled")
+
+
+def test_an_accepted_job_is_returned_if_zg_answer_fails(tmp_path, monkeypatch, caplog):
+    before_zg_answer("echo no room >&2; exit 1", tmp_path, monkeypatch)
+
+    job = Client().submit(["sleep", "1000"])
+
+    assert f"job {job.number} may wait for files" in caplog.text
+    assert "no room" in caplog.text and "zg answer" in caplog.text
+    job.cancel()
