@@ -482,13 +482,13 @@ fn a_chunk_retried_by_another_primary_is_assigned_with_the_latest_attempt() {
     assert_eq!(balancer.heartbeat(&one), ["w1: assign #2 j1 0+1 attempt 3"]);
 }
 
-#[test]
-fn a_new_primary_neither_kills_nor_repeats_a_retry_that_its_predecessor_has_started() {
+/// A standby whose only chunk waits a second for attempt 2.
+fn a_standby_with_a_delayed_retry(worker: &mut Worker) -> Scenario {
     let mut balancer = a_fresh_load_balancer();
-    let mut one = Worker::number(1);
     balancer.snapshot(&[]);
     balancer.grant_other(1);
-    balancer.register(&mut one);
+    balancer.register(worker);
+
     balancer.submit(j(1), 1);
     balancer.log(&[LogEvent::ChunksWaiting {
         job: j(1),
@@ -496,6 +496,13 @@ fn a_new_primary_neither_kills_nor_repeats_a_retry_that_its_predecessor_has_star
         wait_ms: 1_000,
         ranges: vec![r(0, 1)],
     }]);
+    balancer
+}
+
+#[test]
+fn a_new_primary_neither_kills_nor_repeats_a_retry_that_its_predecessor_has_started() {
+    let mut one = Worker::number(1);
+    let mut balancer = a_standby_with_a_delayed_retry(&mut one);
 
     balancer.grant(2);
     one.epoch = 2;
@@ -503,6 +510,18 @@ fn a_new_primary_neither_kills_nor_repeats_a_retry_that_its_predecessor_has_star
     assert_eq!(balancer.inventory(&one, &[retry]), [""; 0]);
 
     assert_eq!(balancer.wait_with(ms(1_100), &[&one]), [""; 0]);
+    assert_eq!(balancer.held(&one, j(1)), [r(0, 1)]);
+}
+
+#[test]
+fn a_standby_counts_a_delayed_retry_as_held_once_a_worker_has_accepted_it() {
+    let mut one = Worker::number(1);
+    let mut balancer = a_standby_with_a_delayed_retry(&mut one);
+
+    one.epoch = 1;
+    let accepted = one.accepted(j(1), r(0, 1), 2);
+    assert_eq!(balancer.receives(one.peer, &accepted), [""; 0]);
+
     assert_eq!(balancer.held(&one, j(1)), [r(0, 1)]);
 }
 
