@@ -260,6 +260,22 @@ def test_snakemake_takes_the_project_along(ann):
     ann.ok("python -m snakemake --executor ziggurat --jobs 1 && cat out/n", "aa")
 
 
+def test_ctrl_c_in_snakemake_cancels_a_job_that_was_just_accepted(ann):
+    # `zg answer` follows each accepted job. A terminal signals the whole process group.
+    zg = ann.ok("command -v zg").strip()
+    ann.write(
+        {
+            "Snakefile": "rule slow:\n  output: 'never'\n  shell: 'sleep 1000'\n",
+            "bin/zg": f'#!/bin/sh\n[ "$2" = answer ] && kill -INT 0\nexec {zg} "$@"\n',
+        }
+    )
+
+    ann.fails('PATH="$PWD/bin:$PATH" setsid -w python -m snakemake --executor ziggurat --jobs 1')
+
+    job = ann.json("job info last", "job")
+    assert job["name"] == "slow" and job["state"] in ("stopping", "canceled")
+
+
 def test_calls_run_without_a_sandbox_after_a_warning(programs):
     with Machine("bare", programs) as machine:
         dev = DevCluster(machine, "--workers 1")

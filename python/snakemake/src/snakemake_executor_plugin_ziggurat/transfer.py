@@ -12,6 +12,7 @@ import tarfile
 import tempfile
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Any, Iterable, Iterator, Optional
@@ -89,13 +90,17 @@ class Transfer:
                 if tries_left == 0:
                     raise
         command = ["bash", "-c", _SCRIPT, self.project.python]
-        key = os.urandom(16).hex()
-        self.arrays.append(
-            self.client.submit_definition(
-                {**definition, "command": command, "idempotency_key": key}
-            )
-        )
-        return self.arrays[-1]
+        request = {**definition, "command": command, "idempotency_key": os.urandom(16).hex()}
+
+        # Ctrl-C interrupts only the main thread, and the block then waits for the other one. So an
+        # accepted array is listed before Snakemake cancels them all.
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(self._add_array, request).result()
+
+    def _add_array(self, request: dict[str, Any]) -> Job:
+        array = self.client.submit_definition(request)
+        self.arrays.append(array)
+        return array
 
     def _define(self, steps: list[Step], flags: dict[str, Any]) -> dict[str, Any]:
         paths = self.sources.union(os.path.abspath(path) for step in steps for path in step.inputs)
