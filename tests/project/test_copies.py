@@ -44,13 +44,26 @@ def test_each_of_many_large_rows_gets_its_own_file(ann):
         "truncate -s 1 d/*",
     ],
 )
-def test_a_chunk_that_uses_the_large_file_of_another_row_fails(ann, large_rows, use):
+def test_a_chunk_that_uses_the_large_file_of_another_row_fails(ann, cluster, large_rows, use):
     ann.write({"use.sh": f"echo > mark; ({use}) 2>/dev/null; true\n"})
 
     ann.fails("zg run --each-file 'd/*.bin' -- sh use.sh", "3 of 3", "another row")
 
+    # A placeholder is never a result, but the program's own copy of one may be. In an overlay, `mv`
+    # copies a directory, and may be stopped halfway.
+    results = ann.ok("zg job ls last.1").replace("copy/b.bin", "")
+    if not {"overlay", "namespaces"}.intersection(cluster.lacks):
+        results = results.replace("moved/b.bin", "")
+    assert "mark" in results and "b.bin" not in results
+
+
+def test_the_renamed_file_of_another_row_is_no_result(ann, large_rows):
+    ann.write({"use.sh": "mkdir renamed; mv d/*.bin renamed\n"})
+
+    ann.fails("zg run --each-file 'd/*.bin' -- sh use.sh", "3 of 3", "another row")
+
     results = ann.ok("zg job ls last.1")
-    assert "mark" in results and "b.bin" not in results.replace("copy/b.bin", "")
+    assert "renamed/a.bin" in results and "renamed/b.bin" not in results
 
 
 def test_the_cure_for_the_files_of_other_rows_works(ann, large_rows):
