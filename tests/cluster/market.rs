@@ -352,18 +352,14 @@ fn following_a_job_ends_with_its_agreement() {
     let dev = Dev::start(1);
     let _workers = open_market(&dev);
 
-    let dev = &dev;
-    std::thread::scope(|scope| {
-        for (seller, verb) in [("bob", "submit --follow"), ("carol", "run")] {
-            let agreement = buy(dev, &[seller], "8");
-            let line = format!("by alice {verb} --agreement {agreement} -- sleep 1000");
-            scope.spawn(move || {
-                let words = ["the agreement ended before job", "zg ledger market attach"];
-                shell(dev, &line).expect_error(1, &words);
-            });
-        }
-    });
-    shell(dev, "by alice job cancel all").expect_success();
+    // Not at once: of two commands of a key that cross, the ledger refuses the older one.
+    for (seller, verb) in [("bob", "submit --follow"), ("carol", "run")] {
+        let agreement = buy(&dev, &[seller], "8");
+        let line = format!("by alice {verb} --agreement {agreement} -- sleep 1000");
+        let words = ["the agreement ended before job", "zg ledger market attach"];
+        shell(&dev, &line).expect_error(1, &words);
+    }
+    shell(&dev, "by alice job cancel all").expect_success();
 }
 
 /// Returns the senders of the letters in an account's mailbox.
