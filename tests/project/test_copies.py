@@ -44,16 +44,12 @@ def test_each_of_many_large_rows_gets_its_own_file(ann):
         "truncate -s 1 d/*",
     ],
 )
-def test_a_chunk_that_uses_the_large_file_of_another_row_fails(ann, cluster, large_rows, use):
+def test_a_chunk_that_uses_the_large_file_of_another_row_fails(ann, large_rows, use):
     ann.write({"use.sh": f"echo > mark; ({use}) 2>/dev/null; true\n"})
 
     ann.fails("zg run --each-file 'd/*.bin' -- sh use.sh", "3 of 3", "another row")
 
-    # A placeholder is never a result, but the program's own copy of one may be. In an overlay, `mv`
-    # copies a directory, and may be stopped halfway.
-    results = ann.ok("zg job ls last.1").replace("copy/b.bin", "")
-    if not {"overlay", "namespaces"}.intersection(cluster.lacks):
-        results = results.replace("moved/b.bin", "")
+    results = ann.ok("zg job ls last.1")
     assert "mark" in results and "b.bin" not in results
 
 

@@ -148,6 +148,11 @@ impl<'a> Finder<'a, '_> {
                 self.manifest.leave_out(name, why);
                 return false;
             }
+            Ok(Some(_)) if self.leftovers.may_be_copy_of_placeholder(area, name) => {
+                let why = "it has no data, and may be a copy of the file of another row";
+                self.manifest.leave_out(name, why);
+                return false;
+            }
             Ok(Some(entry)) => FoundOutput {
                 entry,
                 area,

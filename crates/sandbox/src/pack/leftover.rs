@@ -66,6 +66,18 @@ impl<'a> Leftovers<'a> {
         areas.any(|area| area.metadata(name).is_ok_and(|it| is_placeholder(&it)))
     }
 
+    /// True for a file without data, if the run may have copied a sparse placeholder. `cp` and `mv`
+    /// keep its holes, but not always the mode that marks it.
+    pub(super) fn may_be_copy_of_placeholder(&self, area: &Area, name: &[u8]) -> bool {
+        let view = self.order.view.as_ref();
+        if !view.is_some_and(|it| it.has_sparse_files && it.has_used_placeholder) {
+            return false;
+        }
+
+        area.metadata(name)
+            .is_ok_and(|it| it.is_file() && it.blocks() == 0)
+    }
+
     fn is_object(&self, area: &Area, name: &[u8]) -> bool {
         let has_time = |file: Metadata| {
             let time_ns = i128::from(file.mtime()) * 1_000_000_000 + i128::from(file.mtime_nsec());

@@ -40,6 +40,9 @@ pub struct ViewAreas {
     /// True if the files of other rows are placeholders.
     #[bilrost(5)]
     pub has_sparse_files: bool,
+    /// True if the run has used a placeholder, and so has failed.
+    #[bilrost(6)]
+    pub has_used_placeholder: bool,
 }
 
 /// A directory of the slot that has the changes to a directory of the view.

@@ -106,6 +106,10 @@ impl CurrentRun {
         let view = self.run.job.spec.project.view.as_ref();
         let copied = self.run.staged.copied_view().zip(view);
         self.note = copied.map(|(copied, view)| copied.explain(view, self.isolation, used));
+
+        if let Some(areas) = &mut self.view_areas {
+            areas.has_used_placeholder = true;
+        }
     }
 
     /// Set if its folder is at another path, in the slot at `slot`.

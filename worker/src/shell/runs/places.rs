@@ -253,6 +253,7 @@ impl ChunkRun {
             dropped: c_paths(dropped.iter().map(PathBuf::as_path))?,
             roots: c_paths(roots)?,
             has_sparse_files: self.staged.withholds_rows(),
+            has_used_placeholder: false,
         }))
     }
 }
