@@ -8,15 +8,12 @@ use std::sync::Arc;
 
 use wire::{FileId, Hash};
 
+use super::disk::Disk;
 use super::error::StoreError;
 use super::lock::lock;
 use super::upload::{Commit, CommittedFile, StoreUpload};
 use super::{Expected, Store};
 use crate::Outline;
-
-/// Up to this many directories are synced one by one; with more, the whole filesystem is synced.
-/// One new file changes up to three.
-const DIRECTORIES_SYNCED_MAX: usize = 3;
 
 /// A complete and verified file under a temporary name.
 struct VerifiedFile {
@@ -45,7 +42,7 @@ impl Store {
         .expect("one result for each")
     }
 
-    /// Like `commit`, for several uploads with one sync. Returns a result for each.
+    /// Like `commit`, for several uploads whose syncs overlap. Returns a result for each.
     pub fn commit_each(&self, commits: &[Commit]) -> Vec<Result<CommittedFile, StoreError>> {
         let mut ready = Vec::with_capacity(commits.len());
         let found: Vec<_> = commits
@@ -265,20 +262,19 @@ impl Store {
         Ok(committed)
     }
 
-    /// Syncs the files. For more than one it syncs the whole filesystem, which takes about as long
-    /// as syncing one file.
+    /// Syncs only these files, because syncing the filesystem would wait for all its writers.
     fn sync_contents(&self, contents: &[&File]) -> io::Result<()> {
-        match contents {
-            [] => Ok(()),
-            [content] => self.disk.sync_data(content),
-            _ => self.disk.sync_filesystem(&self.lock),
+        // Then the disk writes them together, and the first sync commits the journal for all.
+        for content in contents {
+            Disk::start_writing(content);
         }
+        for content in contents {
+            self.disk.sync_data(content)?;
+        }
+        Ok(())
     }
 
     fn sync_directories(&self, changed: &BTreeSet<PathBuf>) -> io::Result<()> {
-        if changed.len() > DIRECTORIES_SYNCED_MAX {
-            return self.disk.sync_filesystem(&self.lock);
-        }
         for path in changed {
             // Descriptors may have run out. Syncing the whole filesystem needs no new one.
             let Ok(directory) = File::open(path) else {

@@ -205,9 +205,9 @@ fn a_crash_before_any_step_of_a_batch_commit_loses_no_acknowledged_file() {
     let steps = (0..)
         .take_while(|step| survive_together(&some_contents(), Fault::Crash { step: *step }))
         .count();
-    // Create and reserve 4, 3 writes, hash and seal 4, sync, 6 directories and 3 renames, sync, the
-    // duplicate upload is deleted.
-    assert_eq!(steps, 4 * 2 + 3 + 4 * 2 + 1 + 6 + 3 + 1 + 1);
+    // Create and reserve 4, 3 writes, hash, seal and sync 4, 6 directories and 3 renames, 7 syncs of
+    // directories, the duplicate upload is deleted.
+    assert_eq!(steps, 4 * 2 + 3 + 4 * 3 + 6 + 3 + 7 + 1);
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn a_disk_error_at_any_step_of_a_batch_commit_fails_the_affected_files() {
     for errno in [libc::ENOSPC, libc::EIO] {
         let refuse =
             |step: &usize| survive_together(&some_contents(), Fault::Refuse { step: *step, errno });
-        assert_eq!((0..).take_while(refuse).count(), 31);
+        assert_eq!((0..).take_while(refuse).count(), 40);
     }
 }
 

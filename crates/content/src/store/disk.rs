@@ -7,6 +7,7 @@ pub(super) mod faults;
 use std::fs::{self, File, FileTimes, Metadata, OpenOptions};
 use std::io;
 use std::ops::Range;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -169,6 +170,12 @@ impl Disk {
         self.step(Step::Seal)?;
         file.set_permissions(fs::Permissions::from_mode(0o444))?;
         file.set_times(FileTimes::new().set_modified(UNIX_EPOCH + SEALED_AT))
+    }
+
+    /// Starts to write a file's data to the disk, without waiting. `sync_data` reports any error.
+    pub(super) fn start_writing(file: &File) {
+        // SAFETY: the descriptor is open, and the call takes no pointers.
+        unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
     }
 
     pub(super) fn sync_data(&self, file: &File) -> io::Result<()> {
