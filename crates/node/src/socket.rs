@@ -15,20 +15,23 @@ const ZMQ_ZAP_ENFORCE_DOMAIN: c_int = 93;
 /// Also missing in the `zmq` crate: sets `TCP_USER_TIMEOUT`.
 const ZMQ_TCP_MAXRT: c_int = 80;
 const HANDSHAKE_INTERVAL_MS: i32 = 2_000;
-/// Heartbeats give the other machine data to acknowledge, even on an idle connection.
-const HEARTBEAT_INTERVAL_MS: i32 = 1_000;
+/// The kernel probes a connection that was idle for so many seconds, and again at an interval. One
+/// that carries heartbeats never is.
+const KEEPALIVE_IDLE_S: i32 = 2;
+const KEEPALIVE_INTERVAL_S: i32 = 1;
 /// A connection is closed if the other machine acknowledges no data for this time.
 const ACKNOWLEDGEMENT_TIMEOUT_MS: c_int = 5_000;
-/// A connection is also closed if no complete frame arrives for this long, which means that the
-/// other process hangs. The limit is generous because a frame of 1 MiB takes 8 s at 1 Mbit/s, and
-/// other transfers may share the link.
-const HEARTBEAT_TIMEOUT_MS: i32 = 60_000;
+/// A connection without heartbeats has pings. It is closed if no complete frame arrives for
+/// `PING_TIMEOUT_MS`, which means that the other process hangs. The limit is generous because a frame
+/// of 1 MiB takes 8 s at 1 Mbit/s, and other transfers may share the link.
+const PING_INTERVAL_MS: i32 = 15_000;
+const PING_TIMEOUT_MS: i32 = 60_000;
 const RECONNECT_INTERVAL_MS: i32 = 50;
 const RECONNECT_INTERVAL_MAX_MS: i32 = 1_000;
 const CONNECT_TIMEOUT_MS: i32 = 3_000;
 const BACKLOG: i32 = 1_024;
 /// A connection counts as moving data if it transfers this many bytes in `MOVING_INTERVAL`.
-/// Heartbeats alone transfer fewer.
+/// Pings alone transfer fewer.
 const BYTES_MOVED_MIN: u64 = 2_048;
 /// Interval in which a connection must move `BYTES_MOVED_MIN`.
 const MOVING_INTERVAL: Duration = Duration::from_secs(2);
@@ -57,9 +60,9 @@ fn socket(
     let overhead = if is_curve { CURVE_OVERHEAD } else { 0 };
     socket.set_maxmsgsize((wire::limit::FRAME_SIZE_MAX + overhead) as i64)?;
     socket.set_handshake_ivl(HANDSHAKE_INTERVAL_MS)?;
-    socket.set_heartbeat_ivl(HEARTBEAT_INTERVAL_MS)?;
-    socket.set_heartbeat_timeout(HEARTBEAT_TIMEOUT_MS)?;
-    socket.set_heartbeat_ttl(HEARTBEAT_TIMEOUT_MS)?;
+    socket.set_tcp_keepalive(1)?;
+    socket.set_tcp_keepalive_idle(KEEPALIVE_IDLE_S)?;
+    socket.set_tcp_keepalive_intvl(KEEPALIVE_INTERVAL_S)?;
     set_option(&mut socket, ZMQ_TCP_MAXRT, ACKNOWLEDGEMENT_TIMEOUT_MS)?;
     socket.set_sndhwm(MESSAGES_IN_PIPE_MAX)?;
     socket.set_rcvhwm(MESSAGES_IN_PIPE_MAX)?;
@@ -115,8 +118,16 @@ pub(crate) fn dealer(
     address: &str,
     curve: Option<(&KeyPair, ClientKey)>,
     routing_id: &[u8],
+    has_pings: bool,
 ) -> Result<(PolledSocket, Monitor), zmq::Error> {
     let socket = socket(context, zmq::DEALER, curve.is_some())?;
+    if has_pings {
+        // A ping tells the server its timeout too.
+        socket.set_heartbeat_ivl(PING_INTERVAL_MS)?;
+        socket.set_heartbeat_timeout(PING_TIMEOUT_MS)?;
+        socket.set_heartbeat_ttl(PING_TIMEOUT_MS)?;
+    }
+
     // Without a connection, libzmq must not queue messages: our own queue has a limit in bytes.
     socket.set_immediate(true)?;
     socket.set_identity(routing_id)?;

@@ -196,9 +196,16 @@ impl Endpoint {
             .zip(dealer.server)
             .filter(|_| parsed.protection == Protection::Curve);
         let routing_id = socket::fresh_routing_id(self.node, self.boot, parsed.token.as_ref());
-        let (socket, monitor) =
-            socket::dealer(&self.shared.context, &parsed.zmq, curve, &routing_id)
-                .map_err(|source| EndpointError::Connect { address, source })?;
+        // Masters and load balancers exchange heartbeats with their peers, or answer queries.
+        let has_pings = !matches!(dealer.identity.role, Role::Master | Role::LoadBalancer);
+        let (socket, monitor) = socket::dealer(
+            &self.shared.context,
+            &parsed.zmq,
+            curve,
+            &routing_id,
+            has_pings,
+        )
+        .map_err(|source| EndpointError::Connect { address, source })?;
         dealer.link = Some(DealerLink { socket, monitor });
         dealer.is_connected = false;
         // Another node may answer at this address now.
