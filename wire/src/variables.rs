@@ -48,6 +48,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("ZG_LINK_PROGRAM", "If set, a master keeps a hard link to its program instead of a copy. Never overwrite that file in place."),
         ("ZG_KEPT_FOR", "Set by `zg` for a kept program: the build that is installed."),
         ("ZG_INSTALLED", "Set by `zg` when a node restarts itself: the path of the installed program."),
+        ("ZG_KILL_MODE", "Set to `mixed` by the units that `zg` writes: systemd then signals only the worker, so it holds back no results."),
         ("ZG_RESTART_FAILED", "Set by `zg` when a worker goes on with its old program: the reason."),
         ("ZG_LOG", "The log level, such as `debug` or `info,node=trace`."),
         ("CUDA_VISIBLE_DEVICES", "The GPUs that a worker offers."),

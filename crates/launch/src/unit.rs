@@ -309,6 +309,7 @@ RestartPreventExitStatus={EXIT_CODE_REMOVED}
 OOMPolicy=continue
 # Send SIGTERM to the main process only; it stops its child processes.
 KillMode=mixed
+Environment=ZG_KILL_MODE=mixed
 TimeoutStopSec=120
 {}
 

@@ -489,7 +489,8 @@ impl Worker {
 
         let is_stopped = held.stop != StopReason::No;
         let has_run = !held.keyed.is_some_and(|keyed| keyed.mark.is_reused);
-        let is_held = has_run
+        let is_held = self.settings.holds_results
+            && has_run
             && !is_stopped
             && job.seed_peer.is_none()
             && now.since(held.started_at) > HELD_DURATION_MIN;

@@ -93,6 +93,8 @@ pub struct CoreConfig {
     pub serves_one_account: bool,
     /// True if it may be unable to take the Unix user of a job. Each job is then staged first.
     pub checks_users: bool,
+    /// True if whoever stops the worker may signal its programs too. See `RESULT_HOLD`.
+    pub holds_results: bool,
     /// Connections to the masters listed in the settings, in the same order.
     pub masters: Vec<(PeerId, MasterAddress)>,
     /// The highest generation of the cluster that an earlier boot has seen.
@@ -147,6 +149,7 @@ impl CoreConfig {
             abilities: Abilities::default(),
             serves_one_account: false,
             checks_users: false,
+            holds_results: true,
             masters: Vec::new(),
             generation: 0,
             load_balancers: Vec::new(),

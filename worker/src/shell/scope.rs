@@ -36,9 +36,6 @@ const MOVE_PAUSES_MAX: u32 = 500;
 
 /// True if the worker may move out of its control group.
 pub(super) fn may_leave_group() -> bool {
-    let is_in_batch_job = BATCH_VARIABLES
-        .iter()
-        .any(|name| std::env::var_os(name).is_some());
     let Some(group) = own_group().filter(|group| is_of_session(group)) else {
         return false;
     };
@@ -47,7 +44,20 @@ pub(super) fn may_leave_group() -> bool {
     let has_limit = LIMITS.iter().any(|name| {
         fs::read_to_string(directory.join(name)).is_ok_and(|limit| !limit.starts_with("max"))
     });
-    !is_in_batch_job && !has_limit && !is_in_container()
+    !is_in_batch_job() && !has_limit && !is_in_container()
+}
+
+/// True unless whoever has started this worker promises that a stop signals only the worker. A batch
+/// job may have inherited that promise from an allocator.
+pub(super) fn may_signal_all() -> bool {
+    let is_promised = std::env::var_os("ZG_KILL_MODE").is_some_and(|mode| mode == "mixed");
+    !is_promised || is_in_batch_job()
+}
+
+fn is_in_batch_job() -> bool {
+    BATCH_VARIABLES
+        .iter()
+        .any(|name| std::env::var_os(name).is_some())
 }
 
 /// The path of this process's group, if the machine has only version 2.

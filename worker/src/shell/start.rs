@@ -144,6 +144,7 @@ impl Shell {
         settings.abilities = abilities(&mut startup);
         settings.serves_one_account = serves_one_account(config, runs.level)?;
         settings.checks_users = runs.user_rules.is_root;
+        settings.holds_results = super::scope::may_signal_all();
         settings.offer.isolates = runs.isolates;
         settings.offer.copies_views = runs.copies_views();
         settings.offer.host = announced_host(&announcer, &control);
