@@ -1,8 +1,8 @@
 //! Uploads the outputs of runs on a helper thread. Outputs of one job that are ready at the same
 //! time share a file.
 //!
-//! Each file costs the storage node an fsync, however small it is. The slower storage is, the more
-//! chunks share a file.
+//! Each file costs the storage node an fsync, however small it is. So while the chunks of a job
+//! end in quick succession, their outputs are gathered for a moment first.
 //!
 //! A file with results also enters the cache before it is reported, so that a later job does not
 //! fetch it.
@@ -37,6 +37,11 @@ const ORDERS_MAX: usize = 1024;
 /// together, so with larger files the next stage of a pipeline would get bursts of chunks whose
 /// inputs are all on one worker.
 const FILE_SIZE_MIN: u64 = 4 << 20;
+/// Longest time from one upload of a job's small outputs to the next, while more of them arrive.
+const GATHER_TIME_MAX: Duration = Duration::from_millis(50);
+/// That time is also at most this fraction of the time since the first upload, so that a job with
+/// few chunks hardly waits.
+const GATHER_SHARE: u32 = 4;
 /// Time without progress after which an upload is restarted, if there is only one storage node.
 const PUT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Like `PUT_TIMEOUT`, if there are other storage nodes to try.
@@ -63,7 +68,22 @@ pub(crate) struct Uploaded {
     pub(crate) parcels: Vec<Parcel>,
 }
 
+/// Consecutive uploads for one job.
+#[derive(Clone, Copy)]
+struct UploadSeries {
+    job: JobId,
+    first_at: Instant,
+    last_at: Instant,
+}
+
+impl UploadSeries {
+    fn next_at(self) -> Instant {
+        self.last_at + (self.last_at.since(self.first_at) / GATHER_SHARE).min(GATHER_TIME_MAX)
+    }
+}
+
 pub(crate) struct Uploader {
+    series: Option<UploadSeries>,
     connections: Connections,
     output_size_max: u64,
     disk: OutboxDisk,
@@ -119,6 +139,7 @@ impl Uploader {
                 let clock = Clock::new();
                 let retry_at = Instant::default();
                 let mut uploader = Self {
+                    series: None,
                     connections,
                     output_size_max,
                     disk,
@@ -132,7 +153,7 @@ impl Uploader {
 
                 while let Ok(first) = uploader.next_outputs(&waiting) {
                     let mut jobs: BTreeMap<JobId, Vec<Arc<RunOutputs>>> = BTreeMap::new();
-                    for outputs in first.into_iter().chain(waiting.try_iter().take(ORDERS_MAX)) {
+                    for outputs in uploader.gather(first, &waiting) {
                         jobs.entry(outputs.run.job.id).or_default().push(outputs);
                     }
                     let stored = jobs
@@ -159,6 +180,35 @@ impl Uploader {
             Err(RecvTimeoutError::Timeout) => Ok(None),
             Err(RecvTimeoutError::Disconnected) => Err(WorkerStopping),
         }
+    }
+
+    /// Returns `first` and the outputs that follow it until the next upload is due.
+    fn gather(
+        &mut self,
+        first: Option<Arc<RunOutputs>>,
+        waiting: &channel::Receiver<Arc<RunOutputs>>,
+    ) -> Vec<Arc<RunOutputs>> {
+        let mut gathered = Vec::from_iter(first);
+        while let Some((series, last)) = self.series.zip(gathered.last()) {
+            let may_wait = last.run.job.id == series.job && last.files().next().is_none();
+            let now = self.clock.now();
+            if !may_wait || now >= series.next_at() {
+                break;
+            }
+            gathered.extend(waiting.recv_timeout(series.next_at().since(now)));
+        }
+        gathered.extend(waiting.try_iter().take(ORDERS_MAX));
+
+        if let Some(job) = gathered.last().map(|last| last.run.job.id) {
+            let last_at = self.clock.now();
+            let series = self.series.filter(|series| series.job == job);
+            self.series = Some(UploadSeries {
+                job,
+                first_at: series.map_or(last_at, |series| series.first_at),
+                last_at,
+            });
+        }
+        gathered
     }
 
     /// Retries outputs that storage had no room for.
