@@ -293,11 +293,16 @@ impl Pipe {
             // Without a sandbox, a program may have put a FIFO there, which must not block.
             let flags = OFlags::WRONLY
                 | OFlags::CREATE
-                | OFlags::TRUNC
                 | OFlags::NOFOLLOW
                 | OFlags::NONBLOCK
                 | OFlags::CLOEXEC;
-            self.file = Some(rustix::fs::open(&**path, flags, Mode::RUSR | Mode::WUSR)?.into());
+            let file = File::from(rustix::fs::open(&**path, flags, Mode::RUSR | Mode::WUSR)?);
+
+            // After a truncation, even of an empty file, ext4 writes to the disk at `close`.
+            if file.metadata()?.len() > 0 {
+                file.set_len(0)?;
+            }
+            self.file = Some(file);
         }
         Ok(self.file.as_ref().expect("just opened"))
     }
