@@ -16,6 +16,7 @@
 //! processes even after the slot process was killed. The group belongs to the slot, because
 //! creating one per run would reduce the run rate by 25 to 35 %.
 
+mod additions;
 mod c_text;
 mod child;
 mod clock;

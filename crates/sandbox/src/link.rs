@@ -74,9 +74,10 @@ impl SlotEvent {
             | SlotReport::Interrupted { .. }
             | SlotReport::Missed { .. }
             | SlotReport::Signaled => false,
-            SlotReport::Exited { .. } | SlotReport::Failed { .. } | SlotReport::Packed { .. } => {
-                true
-            }
+            SlotReport::Exited { .. }
+            | SlotReport::Failed { .. }
+            | SlotReport::Packed { .. }
+            | SlotReport::PackSent { .. } => true,
         }
     }
 }
@@ -301,6 +302,7 @@ impl SlotLink {
                 SlotReport::Started { .. }
                 | SlotReport::Joined { .. }
                 | SlotReport::Packed { .. }
+                | SlotReport::PackSent { .. }
                 | SlotReport::Interrupted { .. }
                 | SlotReport::Missed { .. }
                 | SlotReport::Signaled => (),

@@ -4,6 +4,8 @@
 //! So no privileged process opens them. The packer runs as the run's user, inside its sandbox if
 //! there is one, and has no capabilities and no descriptors but its own. Whatever it is led to, the
 //! program could have read too. Whatever makes it wait delays only its own slot.
+//!
+//! A few small files need no process: see `additions.rs`.
 
 mod area;
 mod copy;
@@ -16,19 +18,22 @@ mod written;
 
 use std::ffi::CString;
 use std::fs::File;
-use std::io;
+use std::io::{self, Read, Seek};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use libc::pid_t;
+use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::Signal;
 
+use crate::additions::Additions;
 use crate::c_text::CText;
 use crate::child;
 use crate::credentials::Credentials;
 use crate::group::GroupExit;
 use crate::relocation::Relocation;
 use crate::shared_inputs::SharedInputs;
+use copy::SourceFiles;
 pub use manifest::{OUTPUTS_MAX, PackManifest, PackedFile};
 pub use view::{OuterArea, ViewAreas};
 
@@ -115,11 +120,13 @@ pub struct PackOrder {
     /// Set if the job has a view.
     #[bilrost(19)]
     pub view: Option<ViewAreas>,
+    /// True if a small pack may be sent in the report, instead of being written to `pack`.
+    #[bilrost(20)]
+    pub may_send: bool,
 }
 
 /// What the slot process opens for the packer. No program can change any of these paths.
 pub(crate) struct PackFiles {
-    pub(crate) pack: File,
     /// The directory that programs see as `/zg`, without the inputs.
     pub(crate) slot: OwnedFd,
     /// The changes that a container has made to its image.
@@ -140,6 +147,7 @@ pub(crate) struct PackFiles {
 pub(crate) fn start(
     order: &PackOrder,
     files: PackFiles,
+    pack: &File,
     exit: Option<&GroupExit>,
 ) -> io::Result<pid_t> {
     child::fork(|| {
@@ -147,15 +155,40 @@ pub(crate) fn start(
             exit.leave();
         }
 
-        let mut needed = vec![files.pack.as_raw_fd(), files.slot.as_raw_fd()];
+        let mut needed = vec![pack.as_raw_fd(), files.slot.as_raw_fd()];
         for file in [&files.container, &files.inputs, &files.machine_overlay] {
             needed.extend(file.as_ref().map(AsRawFd::as_raw_fd));
         }
         needed.extend(files.stamps.as_ref().map(AsRawFd::as_raw_fd));
         child::confine(order.user.as_ref(), needed)?;
 
-        copy::pack(order, files)
+        copy::pack(order, &files, pack, SourceFiles::Consumed)
     })
+}
+
+/// Packs in this process, and returns the pack. It changes none of the `additions`.
+pub(crate) fn to_bytes(
+    order: &PackOrder,
+    files: &PackFiles,
+    additions: &Additions,
+) -> io::Result<Vec<u8>> {
+    // A limit on the CPU time of this process sends the same signal.
+    check_time()?;
+
+    // The way down to the working directory need not be searched again.
+    let mut order = order.clone();
+    if let Some(ViewAreas { work, outer, .. }) = &mut order.view {
+        let work = work.as_ref().map(OuterArea::place);
+        outer.retain(|outer| additions.has_below(outer.place(), work));
+    }
+
+    let mut pack = File::from(memfd_create(c"pack", MemfdFlags::CLOEXEC)?);
+    copy::pack(&order, files, &pack, SourceFiles::Kept)?;
+
+    let mut bytes = Vec::new();
+    pack.rewind()?;
+    pack.read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// Fails once the packer has received [`STOP`]. Like all signals in a slot process, it is blocked

@@ -12,6 +12,7 @@
 
 mod copying;
 mod end;
+mod packing;
 mod start;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -39,7 +40,7 @@ use crate::group::{CpuTime, Group, GroupExit, Memory, OomScore};
 use crate::host_file::ErrorFile;
 use crate::lease::{self, SlotLease};
 use crate::outcome::{RunEnd, Usage};
-use crate::pack::{self, PackOrder, PackScope};
+use crate::pack;
 use crate::placeholder::PlaceholderWatch;
 use crate::process_tree::{self as tree, ProcessTree};
 use crate::protocol::{
@@ -558,60 +559,6 @@ impl SlotProcess {
         Ok(())
     }
 
-    /// Starts the packer.
-    fn pack(&mut self, order: &PackOrder) {
-        let is_live = order.scope == PackScope::Save;
-        let mut start = || {
-            if self.packer.is_some() || is_live != self.running.is_some() {
-                return Err(io::Error::other("the run has ended"));
-            }
-            // Leaving a control group takes milliseconds, so after a run its limit is lifted
-            // instead.
-            if let Some(memory) = self.memory.as_mut().filter(|_| !is_live) {
-                memory.limit(None)?;
-            }
-            pack::start(
-                order,
-                self.sandbox.open_for_packer(order)?,
-                self.exit.as_ref().filter(|_| is_live),
-            )
-        };
-
-        match start() {
-            Ok(pid) => {
-                self.packer = Some(RunningPacker {
-                    number: order.number,
-                    pid,
-                    is_live,
-                    kill_at: None,
-                })
-            }
-            Err(error) => {
-                if !is_live {
-                    eprintln!("zg-worker slot: cannot start the packer: {error}");
-                }
-                self.report(&SlotReport::Packed {
-                    number: order.number,
-                    is_interrupted: true,
-                });
-            }
-        }
-    }
-
-    /// Kills the packer without waiting for it: it may be stuck on a file system that does not
-    /// answer.
-    fn kill_packer(&mut self) {
-        let Some(packer) = self.packer.take() else {
-            return;
-        };
-        signal_child(packer.pid, Signal::KILL);
-        self.strays.insert(packer.pid, tree::own_pid());
-        self.report(&SlotReport::Packed {
-            number: packer.number,
-            is_interrupted: false,
-        });
-    }
-
     /// The processes of the current run and of its sessions.
     fn processes_of_run(&self) -> ProcessTree {
         let mut processes = tree::descendants(tree::own_pid());
@@ -700,13 +647,14 @@ impl SlotProcess {
             | SlotReport::Failed { .. }
             | SlotReport::Joined { .. }
             | SlotReport::Packed { .. }
+            | SlotReport::PackSent { .. }
             | SlotReport::Signaled => self.is_urgent = true,
         }
         report.append_to(&mut self.outgoing);
     }
 
-    /// Sends all queued reports. Returns false if the worker has closed the link. Never blocks:
-    /// with at most RUNS_MAX runs, the reports always fit into the socket buffer.
+    /// Sends all queued reports. Returns false if the worker has closed the link. Only a pack
+    /// can exceed the socket buffer, and no program runs while that is sent.
     fn flush(&mut self) -> io::Result<bool> {
         let sent = self.link.write_all(&self.outgoing);
         self.outgoing.clear();

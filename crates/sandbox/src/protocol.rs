@@ -226,7 +226,7 @@ pub enum SlotCommand {
         target: wire::SignalTarget,
     },
     /// Copy the files of the run that has just ended, or of the current run, into a pack. Answered
-    /// by `Packed`.
+    /// by `Packed` or `PackSent`.
     #[bilrost(8)]
     Pack(PackOrder),
     /// Make the packer finish its pack with the files that it has read so far.
@@ -286,6 +286,14 @@ pub enum SlotReport {
     Missed {
         run: u64,
         placeholder: UsedPlaceholder,
+    },
+    /// Replaces `Packed` for a small pack. `is_reset` means that the run's files are deleted, and
+    /// that the overlay can serve the next chunk of the job.
+    #[bilrost(tag(10), message)]
+    PackSent {
+        #[bilrost(encoding(plainbytes))]
+        pack: Vec<u8>,
+        is_reset: bool,
     },
 }
 
@@ -384,7 +392,7 @@ impl SlotCommand {
     }
 }
 
-choice_record!(SlotReport, 1 - 9);
+choice_record!(SlotReport, 1 - 10);
 
 impl SlotReport {
     /// Appends this report's frame.
@@ -512,6 +520,7 @@ mod tests {
                 objects_time_ns: 5,
                 size_max: 9,
                 free_bytes_min: 7,
+                may_send: true,
             }),
             SlotCommand::StopPack { number: 3 },
             SlotCommand::Signal {
@@ -572,6 +581,10 @@ mod tests {
             SlotReport::Packed {
                 number: 4,
                 is_interrupted: true,
+            },
+            SlotReport::PackSent {
+                pack: vec![0, 255],
+                is_reset: true,
             },
         ];
         let reports = others.into_iter().chain(ends).chain(joined).chain(rest);

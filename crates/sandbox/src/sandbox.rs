@@ -15,7 +15,8 @@
 //!
 //! For a job with inputs, the slot process also mounts an overlay at `/zg`. It shows the inputs in
 //! `/zg/work`. Files that a program writes go to the slot's directory. To start programs quickly,
-//! the overlay stays mounted for the next run of the same job, unless something was written.
+//! the overlay stays mounted for the next run of the same job, unless an input was changed or
+//! much was written (`additions.rs`).
 //! Where overlays do not work, `/zg/work` has copies of the inputs instead (`copier.rs`).
 //!
 //! The view of a job is in the same overlay, below `/zg/view`. Its parts are shown at the paths that
@@ -237,16 +238,14 @@ impl Sandbox {
         self.host.is_some()
     }
 
+    pub(crate) fn create_pack(&self, order: &PackOrder) -> io::Result<fs::File> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let path = self.host_path(&order.pack);
+        Ok(rustix::fs::open(&*path, flags, Mode::RUSR | Mode::WUSR)?.into())
+    }
+
     /// Opens the files that the packer starts with.
     pub(crate) fn open_for_packer(&self, order: &PackOrder) -> io::Result<PackFiles> {
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let pack = rustix::fs::open(
-            &*self.host_path(&order.pack),
-            flags,
-            Mode::RUSR | Mode::WUSR,
-        )?
-        .into();
-
         let container = match order.directory {
             WorkingDirectory::Container(_) => {
                 open_path(&self.on_host(&self.slot.join("container/upper"))).ok()
@@ -266,7 +265,6 @@ impl Sandbox {
         Ok(PackFiles {
             machine_overlay: overlay,
             stamps,
-            pack,
             slot,
             container,
             inputs,

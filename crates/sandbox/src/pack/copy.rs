@@ -41,11 +41,25 @@ const TAKEN_SIZE_MIN: u64 = 64 * 1024;
 /// Upper bound for the bytes of an entry in the manifest, without its name, target and holes.
 const ENTRY_SIZE: usize = 96;
 
+/// What becomes of the large files of a run that has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SourceFiles {
+    Kept,
+    /// They are deleted while they are copied.
+    Consumed,
+}
+
 /// Writes the pack with its manifest.
-pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
+pub(super) fn pack(
+    order: &PackOrder,
+    files: &PackFiles,
+    mut pack: &File,
+    sources: SourceFiles,
+) -> io::Result<()> {
     let mut manifest = PackManifest::default();
     let mut writer = PackWriter {
-        pack: &files.pack,
+        pack,
+        sources,
         order,
         length: 0,
         listed: 0,
@@ -56,21 +70,21 @@ pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
     if !is_live {
         allow(&files.slot, 0o700);
         writer.copy_error_file(
-            &slot_area(order, &files, Path::new(""), true)?,
+            &slot_area(order, files, Path::new(""), true)?,
             &mut manifest,
         );
     }
 
     if order.scope != PackScope::ErrorFile {
         let out = existing(
-            slot_area(order, &files, Path::new("out"), !is_live),
+            slot_area(order, files, Path::new("out"), !is_live),
             "$ZG_OUTPUT_DIR",
             &mut manifest,
         );
         let written = if is_live {
             WrittenAreas::default()
         } else {
-            WrittenAreas::open(order, &files, &mut manifest)
+            WrittenAreas::open(order, files, &mut manifest)
         };
 
         let finder = find(order, out.as_ref(), &written, &mut manifest);
@@ -91,7 +105,7 @@ pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
 
     if !is_live && order.relocation.is_some() {
         refuse_files_beside(
-            &slot_area(order, &files, Path::new(""), false)?,
+            &slot_area(order, files, Path::new(""), false)?,
             &mut manifest,
         )?;
     }
@@ -101,7 +115,6 @@ pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
         return Err(io::Error::other("the save is incomplete"));
     }
 
-    let mut pack = &files.pack;
     pack.set_len(writer.length)?;
     pack.seek(SeekFrom::End(0))?;
     manifest.append_to(pack)
@@ -192,6 +205,7 @@ fn find<'a, 'm>(
 
 struct PackWriter<'a> {
     pack: &'a File,
+    sources: SourceFiles,
     order: &'a PackOrder,
     /// Bytes of the files that were copied completely.
     length: u64,
@@ -282,7 +296,8 @@ impl PackWriter<'_> {
             return Err(io::Error::other(why));
         }
 
-        let may_take = area.is_disposable
+        let may_take = self.sources == SourceFiles::Consumed
+            && area.is_disposable
             && linked.is_none()
             && metadata.nlink() == 1
             && length >= TAKEN_SIZE_MIN;

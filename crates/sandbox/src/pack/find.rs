@@ -77,9 +77,23 @@ impl<'a> Finder<'a, '_> {
                 shown(&name)
             ));
         }
-        let is_matched = !names.is_empty();
+        let is_matched = names.iter().any(|name| !self.is_bare(area, name));
         self.add_trees(area, names);
         is_matched
+    }
+
+    /// True for a directory of the inputs in which the run has left nothing. The overlay may have
+    /// copied it for an earlier chunk.
+    fn is_bare(&self, area: &Area, name: &[u8]) -> bool {
+        let work = self.leftovers.work_area(area);
+        let inputs = work.and_then(|work| work.inputs.as_ref());
+        if !inputs.is_some_and(|inputs| inputs.metadata(name).is_ok_and(|it| it.is_dir())) {
+            return false;
+        }
+
+        area.names(name).is_ok_and(|mut children| {
+            children.all(|child| child.is_ok_and(|it| self.is_bare(area, &joined(name, &it))))
+        })
     }
 
     /// Adds these names and everything below them, level by level: if there are too many, the

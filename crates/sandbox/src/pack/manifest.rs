@@ -8,8 +8,7 @@
 //! stranger.
 
 use std::fs::File;
-use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
+use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use wire::result::{OutputEntry, OutputIndex};
 use wire::{DecodeError, EntryKind, Reader, Writer, bytes_text};
@@ -100,22 +99,25 @@ impl PackManifest {
 
     /// Reads and checks the manifest of a pack whose files may have `size_max` stored bytes in
     /// total.
-    pub fn read(pack: &File, size_max: u64) -> io::Result<Self> {
+    pub fn read(mut pack: impl Read + Seek, size_max: u64) -> io::Result<Self> {
         let invalid = || io::Error::other("their list is incomplete");
         let mut length = [0; 8];
         let end = pack
-            .metadata()?
-            .len()
+            .seek(SeekFrom::End(0))?
             .checked_sub(length.len() as u64)
             .ok_or_else(invalid)?;
-        pack.read_exact_at(&mut length, end)?;
+        pack.seek(SeekFrom::Start(end))?;
+        pack.read_exact(&mut length)?;
+
         let length = u64::from_le_bytes(length);
         let start = end
             .checked_sub(length)
             .filter(|_| length <= MANIFEST_SIZE_MAX as u64)
             .ok_or_else(invalid)?;
         let mut bytes = vec![0; length as usize];
-        pack.read_exact_at(&mut bytes, start)?;
+        pack.seek(SeekFrom::Start(start))?;
+        pack.read_exact(&mut bytes)?;
+
         let manifest = Self::decode(&bytes).map_err(io::Error::other)?;
         manifest.check(start, size_max).map_err(io::Error::other)?;
         Ok(manifest)
@@ -237,6 +239,6 @@ mod tests {
         ] {
             assert!(read_back(files.clone(), 100).is_err(), "{files:?}");
         }
-        PackManifest::read(&tempfile::tempfile().expect("a file"), 100).expect_err("it is empty");
+        PackManifest::read(tempfile::tempfile().expect("a file"), 100).expect_err("it is empty");
     }
 }

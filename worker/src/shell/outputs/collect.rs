@@ -15,7 +15,7 @@ use node::remove::metadata;
 use sandbox::directory_state::{DirState, directory_state};
 use sandbox::{NulByte, PackOrder, PackScope, SLOT, VIEW, WorkingDirectory, c_path, c_string};
 
-use super::outbox::{Piece, READ_SIZE_MAX, RunOutputs};
+use super::outbox::{Pack, Piece, READ_SIZE_MAX, RunOutputs};
 use crate::core::{Disturbance, Event, Parcel, SlotIndex, Take};
 use crate::shell::directory::Directory;
 use crate::shell::runs::chunk_run::ChunkRun;
@@ -54,7 +54,7 @@ impl Shell {
         current.has_started = false;
         current.take = Some(take);
         let Some(scope) = scope_of(&slot.path, is_untouched, current, take) else {
-            return self.finish_collecting(index, None);
+            return self.finish_collecting(index, None, false);
         };
 
         let order = pack_order(
@@ -65,10 +65,13 @@ impl Shell {
             &self.directory,
             self.outputs.limits,
         );
-        if let Err(why) =
-            order.and_then(|order| self.runs.slots.pack(index, order).map_err(PackError::Slot))
-        {
-            self.finish_collecting(index, Some(Err(why)));
+        let may_send = may_pack_in_slot(current) && self.outputs.outbox_memory < OUTBOX_MEMORY_MAX;
+        let started = order.and_then(|order| {
+            let order = PackOrder { may_send, ..order };
+            self.runs.slots.pack(index, order).map_err(PackError::Slot)
+        });
+        if let Err(why) = started {
+            self.finish_collecting(index, Some(Err(why)), false);
         }
     }
 
@@ -106,7 +109,7 @@ impl Shell {
                     &self.directory,
                     self.outputs.limits,
                 );
-                outputs.pack = Some(self.directory.outbox(save, "pack"));
+                outputs.pack = Some(Pack::File(self.directory.outbox(save, "pack")));
                 if !order.is_ok_and(|order| self.runs.slots.pack(index, order).is_ok()) {
                     self.pending.push_back(Pending::NotSaved { save });
                 }
@@ -136,7 +139,8 @@ impl Shell {
                     by: Disturbance::Temporary,
                 }));
             }
-            return self.finish_collecting(index, Some(Ok(())));
+            let pack = Pack::File(self.directory.outbox(number, "pack"));
+            return self.finish_collecting(index, Some(Ok(pack)), false);
         }
 
         match self.outputs.outbox.get(&number) {
@@ -162,8 +166,14 @@ impl Shell {
     }
 
     /// Moves the outputs of the slot's run to the outbox, and frees the slot. `packed` is `None` if
-    /// no packer was needed, and an error if none could be started.
-    fn finish_collecting(&mut self, index: SlotIndex, packed: Option<Result<(), PackError>>) {
+    /// no packer was needed, and an error if none could be started. For `is_reset`, see
+    /// `SlotReport::PackSent`.
+    pub(crate) fn finish_collecting(
+        &mut self,
+        index: SlotIndex,
+        packed: Option<Result<Pack, PackError>>,
+        is_reset: bool,
+    ) {
         let read_size_max = if self.outputs.outbox_memory < OUTBOX_MEMORY_MAX {
             READ_SIZE_MAX
         } else {
@@ -173,14 +183,14 @@ impl Shell {
         let slot = self.runs.slots.at(index);
         // The packer deletes large files below the overlay, and may leave nothing to clean. The
         // same overlay would still show those files, and the next program would write into them.
-        slot.changes += u64::from(packed.is_some());
+        slot.changes += u64::from(packed.is_some() && !is_reset);
         let current = slot.current.take().expect("the slot has a run");
-        let run = current.run.id;
+        slot.view_kept_for = is_reset.then_some(current.run.inputs);
 
         let mut outputs = collect_streams(&slot.path, &current, read_size_max, &self.directory);
         match packed {
             None => {}
-            Some(Ok(())) => outputs.pack = Some(self.directory.outbox(run, "pack")),
+            Some(Ok(pack)) => outputs.pack = Some(pack),
             Some(Err(why)) => outputs.failure = Some(format!("cannot collect the outputs: {why}")),
         }
 
@@ -222,6 +232,17 @@ pub(crate) fn scope_of(
     let has_checks = !current.run.shared_inputs.is_empty() || current.relocation(slot).is_some();
     let needs_packer = scope != PackScope::ErrorFile && has_files() || has_checks;
     (needs_packer || has_error_file()).then_some(scope)
+}
+
+/// True if all that the packer would read is in the slot, which the slot process sees as `/zg`. The
+/// files of other accounts are always left to a process without privileges.
+fn may_pack_in_slot(current: &CurrentRun) -> bool {
+    let isolation = current.isolation;
+    isolation.has_sandbox()
+        && !isolation.has_image
+        && isolation.layer == WorkLayer::Overlay
+        && current.foreign_directory.is_none()
+        && !current.run.job.is_foreign
 }
 
 /// True unless this directory in `/zg` is empty or gone.
@@ -289,6 +310,7 @@ pub(crate) fn pack_order(
         objects_time_ns: current.run.objects_time_ns(),
         size_max: limits.size_max.saturating_sub(stdout + stderr),
         free_bytes_min: limits.free_bytes_min,
+        may_send: false,
     })
 }
 

@@ -20,7 +20,7 @@ use wire::job::{JobOutputs, JobSpec};
 use wire::{DecodeError, JobId, Reader, Record, SandboxLevel, WallTime, Writer};
 
 use super::collect::{OutputLimits, PackError, collect_streams, pack_order, scope_of};
-use super::outbox::{READ_SIZE_MAX, RunOutputs};
+use super::outbox::{Pack, READ_SIZE_MAX, RunOutputs};
 use crate::core::{COLLECT_TIME_MAX, JobDetails, LeftRun, Take};
 use crate::shell::directory::Directory;
 use crate::shell::runs::chunk_run::ChunkRun;
@@ -207,7 +207,7 @@ fn collect(
     let mut outputs = collect_streams(slot, current, READ_SIZE_MAX, directory);
     match packed {
         None => {}
-        Some(Ok(())) => outputs.pack = Some(directory.outbox(current.run.id, "pack")),
+        Some(Ok(())) => outputs.pack = Some(Pack::File(directory.outbox(current.run.id, "pack"))),
         Some(Err(why)) => outputs.failure = Some(format!("cannot collect the outputs: {why}")),
     }
     outputs

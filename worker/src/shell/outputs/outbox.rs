@@ -69,6 +69,36 @@ impl Piece {
     }
 }
 
+/// The files that a run has left, with their manifest.
+#[derive(Debug)]
+pub(crate) enum Pack {
+    Bytes(Vec<u8>),
+    File(PathBuf),
+}
+
+impl Pack {
+    fn manifest(&self, size_max: u64) -> io::Result<PackManifest> {
+        match self {
+            Self::Bytes(bytes) => PackManifest::read(io::Cursor::new(bytes), size_max),
+            Self::File(path) => PackManifest::read(File::open(path)?, size_max),
+        }
+    }
+
+    /// The range must be one of the manifest.
+    fn range(&self, offset: u64, length: u64) -> SourcePart {
+        match self {
+            Self::Bytes(bytes) => {
+                SourcePart::Bytes(bytes[offset as usize..][..length as usize].to_vec())
+            }
+            Self::File(path) => SourcePart::File {
+                path: path.clone(),
+                offset,
+                length,
+            },
+        }
+    }
+}
+
 /// The outputs of one run, until they are confirmed.
 #[derive(Debug)]
 pub(crate) struct RunOutputs {
@@ -78,7 +108,7 @@ pub(crate) struct RunOutputs {
     /// A line that the worker adds to standard error.
     pub(crate) note: Option<String>,
     /// The pack, if the run has left files.
-    pub(crate) pack: Option<PathBuf>,
+    pub(crate) pack: Option<Pack>,
     /// Set if not all outputs could be collected.
     pub(crate) failure: Option<String>,
     /// True if the program is still running. Its streams are then read from its slot.
@@ -129,7 +159,11 @@ impl RunOutputs {
             Piece::Bytes(bytes) => bytes.len(),
             Piece::File { .. } => 0,
         };
-        memory(&self.stdout) + memory(&self.stderr)
+        let of_pack = match &self.pack {
+            Some(Pack::Bytes(bytes)) => bytes.len(),
+            Some(Pack::File(_)) | None => 0,
+        };
+        memory(&self.stdout) + memory(&self.stderr) + of_pack
     }
 
     /// The files in the outbox that belong to these outputs.
@@ -140,7 +174,11 @@ impl RunOutputs {
                 Piece::File { path, .. } if !self.is_live => Some(path.as_path()),
                 Piece::File { .. } | Piece::Bytes(_) => None,
             });
-        streams.chain(self.pack.as_deref())
+        let pack = match &self.pack {
+            Some(Pack::File(path)) => Some(path.as_path()),
+            Some(Pack::Bytes(_)) | None => None,
+        };
+        streams.chain(pack)
     }
 
     /// Turns all outputs into a bundle. The files stay in place.
@@ -150,7 +188,7 @@ impl RunOutputs {
             let manifest = self
                 .pack
                 .as_ref()
-                .map(|pack| PackManifest::read(&File::open(pack)?, size_max))
+                .map(|pack| pack.manifest(size_max))
                 .transpose()?;
             io::Result::Ok((manifest.unwrap_or_default(), self.stdout.hash()?))
         };
@@ -264,12 +302,8 @@ impl RunOutputs {
 
     /// A range of the pack; `None` if it is empty.
     fn packed(&self, offset: u64, length: u64) -> Option<SourcePart> {
-        let path = self.pack.clone().filter(|_| length > 0)?;
-        Some(SourcePart::File {
-            path,
-            offset,
-            length,
-        })
+        let pack = self.pack.as_ref().filter(|_| length > 0)?;
+        Some(pack.range(offset, length))
     }
 }
 
@@ -366,7 +400,7 @@ mod tests {
         let pack = dir.path().join("pack");
         fs::write(&pack, "the packer was killed here").expect("written");
         let outputs = RunOutputs {
-            pack: Some(pack),
+            pack: Some(Pack::File(pack)),
             ..run_outputs()
         };
         assert_eq!(

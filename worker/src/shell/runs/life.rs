@@ -19,6 +19,7 @@ use super::slots::{CommandError, SlotNeeds};
 use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
 use crate::shell::inputs::stage::StageOrder;
 use crate::shell::outputs::left::RunRecord;
+use crate::shell::outputs::outbox::Pack;
 use crate::shell::{Pending, Shell, ShellError};
 use crate::supply::InputError;
 
@@ -191,7 +192,8 @@ impl Shell {
 
         let slot = self.runs.slots.at(index);
         let run = &slot.current.as_ref().expect("the slot has a run").run;
-        if slot.copy.as_ref().is_some_and(|copy| !copy.serves(run)) {
+        let has_other_view = slot.view_kept_for.is_some_and(|it| it != run.inputs);
+        if has_other_view || slot.copy.as_ref().is_some_and(|copy| !copy.serves(run)) {
             slot.forget_copy();
         }
 
@@ -377,6 +379,10 @@ impl Shell {
                 is_interrupted,
             }) => {
                 self.on_packed(slot, number, is_interrupted);
+                self.settle()
+            }
+            SlotEvent::Reported(SlotReport::PackSent { pack, is_reset }) => {
+                self.finish_collecting(slot, Some(Ok(Pack::Bytes(pack))), is_reset);
                 self.settle()
             }
             SlotEvent::Reported(SlotReport::Interrupted { run }) => {

@@ -77,6 +77,9 @@ pub(crate) struct Slot {
     pub(crate) record: Option<RunRecord>,
     /// Set while its working directory has copies of inputs, which cleaning then leaves there.
     pub(crate) copy: Option<SlotCopy>,
+    /// Set while `/zg/view` has only the overlay's copies of directories of these inputs, which
+    /// cleaning then leaves there. See `ChunkRun::inputs`.
+    pub(crate) view_kept_for: Option<JobId>,
 }
 
 impl Slot {
@@ -103,6 +106,7 @@ impl Slot {
             leftover_container: None,
             record: None,
             copy: None,
+            view_kept_for: None,
         }
     }
 
@@ -166,6 +170,7 @@ impl Slot {
     /// Makes the next cleaning empty the working directory.
     pub(crate) fn forget_copy(&mut self) {
         self.copy = None;
+        self.view_kept_for = None;
         self.clean_state = None;
         self.is_clean = false;
     }
@@ -302,10 +307,14 @@ impl Slot {
     /// True if the last program has changed nothing in the directories that it saw. Otherwise they
     /// must be cleaned.
     pub(crate) fn is_untouched(&mut self) -> bool {
-        // A change among the copies need not show in the directories at the top.
-        let snapshot = self.clean_state.take().filter(|_| self.copy.is_none());
+        // A change below what is kept need not show in the directories at the top.
+        let snapshot = self.clean_state.take().filter(|_| !self.keeps_view());
         self.clean_state = snapshot.filter(Snapshot::is_current);
         self.clean_state.is_some()
+    }
+
+    fn keeps_view(&self) -> bool {
+        self.copy.is_some() || self.view_kept_for.is_some()
     }
 
     /// Empties the slot's directories for the next program. A program may have done anything to
@@ -353,13 +362,13 @@ impl Slot {
         }
 
         let zg = self.path.join("zg");
-        let mut is_changed = false;
+        let mut is_changed = metadata(&zg)?.is_some_and(|it| it.mode() & 0o7777 != 0o755);
         match restore_mode(&zg, 0o755).and_then(|()| fs::read_dir(&zg)) {
             Ok(entries) => {
                 for entry in entries {
                     let name = entry?.file_name();
-                    let has_copy = name == VIEW && self.copy.is_some();
-                    if !has_copy && !SLOT_DIRECTORIES.iter().any(|known| name == *known) {
+                    let is_kept = name == VIEW && self.keeps_view();
+                    if !is_kept && !SLOT_DIRECTORIES.iter().any(|known| name == *known) {
                         sweeper.discard(&zg.join(name))?;
                         is_changed = true;
                     }

@@ -1,0 +1,94 @@
+//! Has the files of a run packed: by this process if they are few and small, or else by a packer.
+
+use std::io;
+
+use rustix::process::Signal;
+
+use super::{RunningPacker, SlotProcess, signal_child};
+use crate::additions::Additions;
+use crate::credentials::AsUser;
+use crate::pack::{self, PackOrder, PackScope};
+use crate::process_tree as tree;
+use crate::protocol::SlotReport;
+
+impl SlotProcess {
+    pub(super) fn pack(&mut self, order: &PackOrder) {
+        match self.pack_additions(order) {
+            Some(report) => self.report(&report),
+            None => self.start_packer(order),
+        }
+    }
+
+    /// Returns `None` if the files need a packer.
+    fn pack_additions(&self, order: &PackOrder) -> Option<SlotReport> {
+        let is_alone = self.running.is_none() && self.packer.is_none() && self.strays.is_empty();
+        if !order.may_send || !is_alone {
+            return None;
+        }
+
+        let files = self.sandbox.open_for_packer(order).ok()?;
+        if files.inputs.is_some() != order.inputs.is_some() {
+            return None;
+        }
+        let additions = Additions::find(&files.slot, files.inputs.as_ref())?;
+
+        let _acting = AsUser::of(order.user.as_ref()).ok()?;
+        let pack = pack::to_bytes(order, &files, &additions).ok()?;
+        let is_reset = additions.remove().is_ok();
+        Some(SlotReport::PackSent { pack, is_reset })
+    }
+
+    fn start_packer(&mut self, order: &PackOrder) {
+        let is_live = order.scope == PackScope::Save;
+        let mut start = || {
+            if self.packer.is_some() || is_live != self.running.is_some() {
+                return Err(io::Error::other("the run has ended"));
+            }
+            // Leaving a control group takes milliseconds, so after a run its limit is lifted
+            // instead.
+            if let Some(memory) = self.memory.as_mut().filter(|_| !is_live) {
+                memory.limit(None)?;
+            }
+            pack::start(
+                order,
+                self.sandbox.open_for_packer(order)?,
+                &self.sandbox.create_pack(order)?,
+                self.exit.as_ref().filter(|_| is_live),
+            )
+        };
+
+        match start() {
+            Ok(pid) => {
+                self.packer = Some(RunningPacker {
+                    number: order.number,
+                    pid,
+                    is_live,
+                    kill_at: None,
+                })
+            }
+            Err(error) => {
+                if !is_live {
+                    eprintln!("zg-worker slot: cannot start the packer: {error}");
+                }
+                self.report(&SlotReport::Packed {
+                    number: order.number,
+                    is_interrupted: true,
+                });
+            }
+        }
+    }
+
+    /// Kills the packer without waiting for it: it may be stuck on a file system that does not
+    /// answer.
+    pub(super) fn kill_packer(&mut self) {
+        let Some(packer) = self.packer.take() else {
+            return;
+        };
+        signal_child(packer.pid, Signal::KILL);
+        self.strays.insert(packer.pid, tree::own_pid());
+        self.report(&SlotReport::Packed {
+            number: packer.number,
+            is_interrupted: false,
+        });
+    }
+}
