@@ -73,7 +73,14 @@ impl WantedPaths {
         wanted.modules = directories_of(request, &MODULE_VARIABLES, directory);
         wanted.programs.clone_from(&command.programs);
 
-        for path in command.programs.iter().chain(&command.named) {
+        // Rows may have a million files in one directory, of which one tells as much as all.
+        let mut parents = BTreeSet::new();
+        let named = command.named.iter().filter(|path| {
+            let is_plain = path.symlink_metadata().is_ok_and(|it| it.is_file());
+            !is_plain || parents.insert(path.parent())
+        });
+
+        for path in command.programs.iter().chain(named) {
             // A tool of pipx is a link into its venv.
             let real = path.canonicalize().unwrap_or_default();
             let environment = wanted.environment_of(path).or(wanted.environment_of(&real));
