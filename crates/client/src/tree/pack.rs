@@ -3,6 +3,8 @@
 //! Packs are filled in path order, and end where the hash of a path says so. A new or changed file
 //! therefore changes only the pack that it falls into, and all others are stored already. The index
 //! supplies the hashes of unchanged files and packs, so they are not even read.
+//!
+//! Python's bytecode has packs of its own, because an import reads it and not the source beside it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -80,16 +82,20 @@ pub(super) fn pack(
         open_length: 0,
     };
 
-    packing.add_directory(&set.root, &mut Vec::new())?;
-    packing.close()?;
+    for is_bytecode in [false, true] {
+        packing.add_directory(&set.root, &mut Vec::new(), is_bytecode)?;
+        packing.close()?;
+    }
     Ok((packing.write(set), packing.contents))
 }
 
 impl<'a> Packing<'a> {
+    /// Adds either the bytecode below a directory, or its other files.
     fn add_directory(
         &mut self,
         directory: &'a SetDirectory,
         path: &mut Vec<u8>,
+        is_bytecode: bool,
     ) -> Result<(), ClientError> {
         let length = path.len();
         for (name, entry) in &directory.children {
@@ -97,9 +103,13 @@ impl<'a> Packing<'a> {
             path.push(b'/');
             path.extend(name);
             match entry {
-                SetEntry::Directory(directory) => self.add_directory(directory, path)?,
+                SetEntry::Directory(directory) => {
+                    self.add_directory(directory, path, is_bytecode)?
+                }
                 SetEntry::File(file) if file.state == EntryState::Present => {
-                    self.add_file(file, path)?;
+                    if name.ends_with(b".pyc") == is_bytecode {
+                        self.add_file(file, path)?;
+                    }
                 }
                 SetEntry::File(_) | SetEntry::Link { .. } => {}
             }
