@@ -9,9 +9,11 @@ use wire::job::{HostAccess, Input, JobInputs, JobPayment, JobSpec, StartRules};
 use wire::query::{
     CheckReadable, CheckStored, FindJob, GetDefinition, GetFile, GetJob, ListChunks, ListFiles,
     ListJobInputs, ListJobs, ListQuestion, ListRemains, ListSegments, ListStates, Paging, Question,
+    ShareReads,
 };
 use wire::record::{NodeRecord, Seal, StoredFile};
 use wire::result::{Bundle, ChunkResult};
+use wire::view::LayerReads;
 use wire::{
     AccountId, Audience, ChunkRange, ChunkState, ClientKey, Duration, FileId, FixedPart, ForgetJob,
     JobId, NodeId, ReadOutput, Record, RequeueChunk, Role, Scope, SessionRequest, Watch,
@@ -547,6 +549,36 @@ fn the_worker_of_an_account_learns_only_which_of_its_files_exist() {
     };
     assert_eq!(stored(OPERATOR), [true, true, false]);
     assert_eq!(stored(worker), [true, false, false]);
+}
+
+#[test]
+fn what_jobs_have_read_of_an_environment_stays_within_their_account() {
+    let mut master = ann_and_bob();
+    master.receives_from(BOB, submit(2, J2, &a_spec(1)));
+    let (invitation, of_bob) = (ClientKey([120; 32]), ClientKey([20; 32]));
+    master.receives_from(BOB, invite(invitation, "bob", Role::Worker));
+    master.receives_from(invitation, join(of_bob, W1));
+
+    let mut share = |key, job, command, blocks: &[(u32, u32)]| {
+        let question = ShareReads {
+            job,
+            layer: a_file(b"the same venv").file,
+            command: a_hash(command),
+            read: LayerReads {
+                blocks: blocks.to_vec(),
+            },
+        };
+        Some(master.asks_as(key, Role::Worker, question).ok()?.blocks)
+    };
+
+    share(OPERATOR, J1, 1, &[(3, 0)]);
+    share(OPERATOR, J1, 1, &[(1, 2), (3, 0)]);
+    share(OPERATOR, J1, 2, &[(9, 9)]);
+    assert_eq!(share(OPERATOR, J1, 1, &[]), Some(vec![(3, 0), (1, 2)]));
+    assert_eq!(share(OPERATOR, J1, 3, &[]), Some(vec![(9, 9)]));
+
+    assert_eq!(share(of_bob, J1, 1, &[]), None);
+    assert_eq!(share(of_bob, J2, 1, &[]), Some(Vec::new()));
 }
 
 fn input_of(file: &StoredFile) -> JobSpec {

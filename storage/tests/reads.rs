@@ -41,7 +41,13 @@ fn a_request_in_the_original_format_gets_the_short_response_and_the_whole_file()
     };
     let mut node = a_storage_node(limits, &[]);
     assert_eq!(node.receives(C, &bare()), ["#1 read Whole"]);
-    let answered = node.performed(1, DiskOutput::Read { file_length: 17 });
+    let answered = node.performed(
+        1,
+        DiskOutput::Read {
+            file_length: 17,
+            plain_length: 0,
+        },
+    );
     assert_eq!(
         answered,
         ["to 1: response of 49 request 0 offset 0 file_length 17 with content"]
@@ -53,10 +59,16 @@ fn a_request_for_a_range_gets_the_range_and_the_request_number() {
     let mut node = a_storage_node(limits(), &[]);
     let ordered = node.receives(C, &ranged(77, 5, 10));
     assert_eq!(ordered, ["#1 read Part { offset: 5, length: 10 }"]);
-    let answered = node.performed(1, DiskOutput::Read { file_length: 17 });
+    let answered = node.performed(
+        1,
+        DiskOutput::Read {
+            file_length: 17,
+            plain_length: 0,
+        },
+    );
     assert_eq!(
         answered,
-        ["to 1: response of 73 request 77 offset 5 file_length 17 with content"]
+        ["to 1: response of 77 request 77 offset 5 file_length 17 with content"]
     );
 }
 
@@ -71,10 +83,16 @@ fn an_outline_can_be_requested_and_is_marked_in_the_response() {
     fixed.length = 64;
     let ordered = node.receives(C, &fixed.frame(CLIENT, &[]));
     assert_eq!(ordered, ["#1 read Outline { offset: 0, length: 64 }"]);
-    let answered = node.performed(1, DiskOutput::Read { file_length: 17 });
+    let answered = node.performed(
+        1,
+        DiskOutput::Read {
+            file_length: 17,
+            plain_length: 0,
+        },
+    );
     assert_eq!(
         answered,
-        ["to 1: response of 73 outline request 77 offset 0 file_length 17 with content"]
+        ["to 1: response of 77 outline request 77 offset 0 file_length 17 with content"]
     );
     fixed.part = 3;
     assert_eq!(
@@ -111,7 +129,13 @@ fn reads_are_limited_for_each_peer_and_in_total() {
         [busy(2)],
         "three blocks in total"
     );
-    node.performed(1, DiskOutput::Read { file_length: BLOCK });
+    node.performed(
+        1,
+        DiskOutput::Read {
+            file_length: BLOCK,
+            plain_length: 0,
+        },
+    );
     assert_eq!(node.receives(C, &ranged(9, 0, 1)).len(), 1);
 }
 

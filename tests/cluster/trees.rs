@@ -99,16 +99,7 @@ fn a_stored_directory_is_restored_unchanged_and_jobs_read_it() {
     for input in ["data set:d", &format!("{tree}:d")] {
         let ran = dev
             .zg(&[
-                "run",
-                "--input",
-                input,
-                "--prefetch",
-                "--",
-                "sh",
-                "-c",
-                &script,
-                "sh",
-                "d",
+                "run", "--input", input, "--", "sh", "-c", &script, "sh", "d",
             ])
             .expect_success();
         assert_eq!(

@@ -113,6 +113,10 @@ messages! {
         request: u64;
         /// The part to read: 0 = the content; 1 = the outline; 2 = the content, even from a copy that was found damaged. The outline is the list of the 32-byte BLAKE3 chaining values of the file's 1 MiB blocks, and is empty for a file of one block. `offset` and `length` refer to the chosen part.
         part: u32;
+        /// The answer may be compressed.
+        accepts_compressed: Bit32;
+        /// The sender cannot verify this range of the content, so a storage node verifies it first.
+        is_checked: Bit32;
     } body "None."
 
     /// Answers `file_request`. The content follows in further frames of at most 1 MiB each.
@@ -126,6 +130,8 @@ messages! {
         status: u32;
         /// The range is part of the outline.
         is_outline: Bit32;
+        /// 0 = the range follows as it is. Otherwise it follows as one Zstandard frame, and this is its length.
+        plain_length: u32;
     } body "None; content in further frames."
 
     /// Reports that a message was refused, and why.
@@ -403,12 +409,16 @@ messages! {
         credit: u32;
         /// The file already exists here; send `put_commit` at once.
         exists: Bit32;
+        /// Blocks may be compressed.
+        accepts_compressed: Bit32;
     } body "None."
 
     /// Sends one block of an upload. If the block is refused, the `request` field of the `error` holds the upload number.
     32 PutBlock "put_block" from [Master Worker Storage Gateway Client] min 41 {
         upload: u64;
         offset: u64;
+        /// 0 = the block follows as it is. Otherwise it follows as one Zstandard frame, and this is its length.
+        plain_length: u32;
     } body "None; the block follows in the second frame, at most 1 MiB."
 
     /// Reports the progress of an upload, with new credit.

@@ -17,7 +17,7 @@ use crate::secret::{AssignmentProof, RegistryLogin, SecretRecord, SecretsAnswer}
 use crate::segment::SegmentRecord;
 use crate::survey::NodeSurvey;
 use crate::usage::{BudgetRecord, ProjectRecord, UsageGroup, UsageRecord};
-use crate::view::{AskingJobs, ViewNews};
+use crate::view::{AskingJobs, LayerReads, ViewNews};
 use crate::{
     AccountId, ClientKey, DecodeError, FileId, FixedPart, Hash, JobId, NodeId, Query, Record,
     choice_record,
@@ -546,6 +546,22 @@ pub struct AskView {
     pub paths: Vec<Vec<u8>>,
 }
 
+/// For the workers of a job's account: tells which blocks of an environment programs have read, and
+/// asks which they have read on other workers. Only the leader remembers that, and only as a hint.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ShareReads {
+    #[bilrost(1)]
+    pub job: JobId,
+    /// The layer of the environment.
+    #[bilrost(2)]
+    pub layer: FileId,
+    /// The same for jobs that probably read the same.
+    #[bilrost(3)]
+    pub command: Hash,
+    #[bilrost(4)]
+    pub read: LayerReads,
+}
+
 /// Finds the sender's unfinished jobs whose views come from one computer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ListAsking {
@@ -649,4 +665,5 @@ questions! {
     39 ListSurveys "surveys" -> [NodeSurvey];
     40 AskView "view" -> ViewNews;
     41 ListAsking "asking jobs" -> AskingJobs;
+    42 ShareReads "reads" -> LayerReads;
 }

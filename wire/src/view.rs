@@ -13,6 +13,8 @@ use crate::{FileId, Hash, JobId, WallTime, bytes_text};
 pub const LAYERS_PATH: &[u8] = b".zg/view/";
 /// The name of the layer with the files of the table's rows.
 pub const ROWS_LAYER_PATH: &[u8] = b".zg/view/rows";
+/// The beginning of the name of an environment's layer.
+pub const SOFTWARE_LAYER_PATH: &[u8] = b".zg/view/software-";
 /// A result outside the working directory has this name, followed by its absolute path.
 pub const OUTSIDE_RESULTS: &[u8] = b".zg/root";
 /// An empty result with this name, followed by an absolute path, stands for a deleted file.
@@ -23,6 +25,8 @@ pub const ALL_FILES: &[u8] = b"";
 pub const QUESTIONS_MAX: usize = 1_000;
 /// Maximum number of a job's answers.
 pub const ANSWERS_MAX: usize = 65_536;
+/// Maximum number of blocks in `LayerReads`.
+pub const READ_BLOCKS_MAX: usize = 4_096;
 
 /// Names of files that usually hold secrets. `*` stands for any text, at one end.
 #[rustfmt::skip]
@@ -108,6 +112,25 @@ pub struct ViewOrigin {
     /// By that computer's clock.
     #[bilrost(4)]
     pub listed_at: WallTime,
+}
+
+/// The blocks of a layer that programs have read, in the order of their first reads.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct LayerReads {
+    /// Each is the position of a stored file in the layer, and the number of a block of that file.
+    #[bilrost(tag(1), encoding(packed))]
+    pub blocks: Vec<(u32, u32)>,
+}
+
+impl LayerReads {
+    /// Appends the blocks that it lacks, up to `READ_BLOCKS_MAX`.
+    pub fn extend(&mut self, blocks: impl IntoIterator<Item = (u32, u32)>) {
+        for block in blocks.into_iter().take(READ_BLOCKS_MAX) {
+            if self.blocks.len() < READ_BLOCKS_MAX && !self.blocks.contains(&block) {
+                self.blocks.push(block);
+            }
+        }
+    }
 }
 
 impl JobView {

@@ -116,12 +116,13 @@ fn file_messages_have_a_short_and_a_long_form() {
         length: 64,
         request: 7,
         part: FilePart::Outline as u32,
+        accepts_compressed: true,
         ..request
     };
-    let fields = "20000000000000004000000000000000070000000000000001000000";
+    let fields = "200000000000000040000000000000000700000000000000010000000100000000000000";
     assert_eq!(
         hex(&outline.frame(node(), b"")),
-        format!("03{NODE}4500000000000000{JOB}{fields}")
+        format!("03{NODE}4d00000000000000{JOB}{fields}")
     );
 
     let response = FileResponse {
@@ -133,7 +134,7 @@ fn file_messages_have_a_short_and_a_long_form() {
         hex(&response.seed_frame(node(), b"")),
         format!("04{NODE}3100000000000000{JOB}0500000000000000")
     );
-    assert_eq!(response.frame(node(), b"").len(), 73);
+    assert_eq!(response.frame(node(), b"").len(), 77);
 }
 
 #[test]

@@ -20,7 +20,7 @@ use crate::config::Config;
 use crate::core::{Action, Event, JobDetails, Parcel, ServerAddress, Worker};
 
 mod dialer;
-mod directory;
+pub(crate) mod directory;
 mod disk;
 mod inputs;
 mod lacks;

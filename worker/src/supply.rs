@@ -12,7 +12,7 @@ use std::thread;
 
 use content::{
     Cached, FetchError, Fetching, HolderAddress, NeededData, Supply, SupplyAction, SupplyEvent,
-    SupplySettings, SupplyTask, SupplyTicket, Wanted, take_payload,
+    SupplySettings, SupplyTask, SupplyTicket, Wanted, WantedRange, take_payload,
 };
 use node::channel::{self, Inbox, Orders, Outbox, TrySendError};
 use node::{Bell, Certificate, Clock, Endpoint, EndpointConfig, EndpointError, Frame};
@@ -234,6 +234,13 @@ impl Supplier {
         self.send(Request::Step(SupplyEvent::Wanted { wanted, how }));
     }
 
+    /// Fetches ranges in the background, in this order.
+    pub fn list(&self, ranges: Vec<WantedRange>) {
+        if !ranges.is_empty() {
+            self.send(Request::Step(SupplyEvent::Listed(ranges)));
+        }
+    }
+
     /// Cancels fetching a file, and fails all requests that wait for it.
     pub fn forget(&self, file: FileId) {
         self.send(Request::Step(SupplyEvent::Forgotten { file }));
@@ -404,6 +411,11 @@ impl SupplyThread {
             Request::Step(event) => {
                 if let SupplyEvent::Wanted { wanted, .. } = event {
                     self.check_eviction(wanted.file);
+                }
+                if let SupplyEvent::Listed(ranges) = &event {
+                    for range in ranges {
+                        self.check_eviction(range.wanted.file);
+                    }
                 }
                 self.step(event, Attachment::default());
             }
@@ -634,7 +646,10 @@ impl SupplyThread {
             SupplyAction::Send { to, request } if self.bare.has(to, request.file_uuid) => {
                 self.events.push_back(FollowUp::AnswerBare(to, request));
             }
-            SupplyAction::Send { to, request } => self.send(to, &request, &[]),
+            SupplyAction::Send { to, mut request } => {
+                request.accepts_compressed = self.endpoint.is_encrypted(to);
+                self.send(to, &request, &[]);
+            }
             SupplyAction::Start { work, file, task } => {
                 let bytes = match task {
                     SupplyTask::Fill { .. } => attachment

@@ -86,16 +86,19 @@ fn receive() -> Heartbeat {
 /// Returns true if the kernel has unanswered requests for the mount, or if that cannot be
 /// determined.
 fn has_waiting_requests(path: &Path, source: &str) -> bool {
-    let Ok(Some(mount)) = mount_table::find(source) else {
+    let mounts = mount_table::find(source).unwrap_or_default();
+    if mounts.is_empty() {
         return true;
-    };
+    }
+
     let waiting = |connections: &Path| {
-        let waiting = fs::read_to_string(
-            connections
-                .join(mount.connection.to_string())
-                .join("waiting"),
-        )?;
-        Ok::<bool, io::Error>(waiting.trim() != "0")
+        for mount in &mounts {
+            let connection = connections.join(mount.connection.to_string());
+            if fs::read_to_string(connection.join("waiting"))?.trim() != "0" {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     };
     let public = waiting(Path::new("/sys/fs/fuse/connections"));
     public

@@ -100,7 +100,7 @@ fn stopping_the_worker_unmounts_even_if_the_mount_is_in_use() {
         "cd \"$ZG_INPUT_DIR\"; exec 3<f; echo begun; exec sleep 1000",
         "said",
     );
-    assert_eq!(mounted.listed().len(), 1);
+    assert_eq!(mounted.listed().len(), 2);
     // A process that the worker did not start.
     let mut stranger = reader(&format!(
         "cd {}/fs/job/{job}/zg/work; exec 3<f; echo in; exec sleep 1000",
@@ -187,9 +187,9 @@ fn the_next_start_removes_a_leftover_mount() {
         signal(process, Signal::KILL);
     }
     running.kill();
-    assert_eq!(mounted.listed().len(), 1);
+    assert_eq!(mounted.listed().len(), 2);
     let mut running = mounted.site.start_in_cluster();
-    assert_eq!(mounted.listed().len(), 1);
+    assert_eq!(mounted.listed().len(), 2);
     let inputs = [mounted.input(b"text", b"f")];
     let (cause, stdout, _) = mounted.run(&inputs, "cat \"$ZG_INPUT_DIR/f\"");
     assert_eq!((cause, &*stdout), (Cause::None, "text"));

@@ -151,6 +151,10 @@ impl FileCache for Cache {
         0
     }
 
+    fn room_ahead(&self) -> u64 {
+        u64::MAX
+    }
+
     fn overflow(&self) -> Option<String> {
         None
     }

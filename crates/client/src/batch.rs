@@ -9,8 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use content::{Put, PutAction, PutContent, PutError, Source, upload_number};
-use node::Frames;
+use content::{Put, PutContent, PutError, Source, upload_number};
 use wire::record::StoredFile;
 use wire::{
     ErrorCode, FileClass, FileId, FixedPart, Hash, Instant, NodeId, PeerId, RecordFile, ToClient,
@@ -32,6 +31,8 @@ const PUTS_MAX: usize = 64;
 /// Maximum total size of the uploads in progress, in bytes. A larger file is uploaded alone.
 const OPEN_BYTES_MAX: u64 = 16 << 20;
 
+/// Maximum number of files in one `have_request`. A storage node takes more only from operators.
+const FILES_PER_QUESTION_MAX: usize = 65_536;
 /// Maximum number of a tree's files that one `record_file` message lists.
 const PARTS_PER_MESSAGE: usize = 100_000;
 
@@ -59,6 +60,27 @@ pub enum Trust {
     Known,
     /// A storage node must read its copy and verify the hash.
     Nothing,
+}
+
+/// A file to store.
+#[derive(Clone, Copy)]
+pub(crate) struct BatchFile<'a> {
+    pub(crate) staged: Staged,
+    /// The files that it lists, if it is a tree.
+    pub(crate) parts: &'a [FileId],
+}
+
+/// What the cluster has of a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Found {
+    Nowhere,
+    /// The masters know it, but it has to be uploaded again.
+    Recorded,
+    /// Its parts are stored, but nothing refers to it. Uploading it again usually transfers no
+    /// content, and keeps it from being deleted.
+    Idle,
+    /// With all its parts.
+    Stored,
 }
 
 /// The masters' record of a file.
@@ -92,7 +114,8 @@ struct PutReplies {
 
 /// The outcome of uploading a batch.
 struct PutBatch {
-    stored: Vec<StoredFile>,
+    /// Each with its index.
+    stored: Vec<(usize, StoredFile)>,
     /// Set if the account may not store the other files.
     refusal: Option<PutError>,
 }
@@ -129,47 +152,99 @@ impl Connection {
         mut source: impl FnMut(usize) -> Result<Source, ClientError>,
     ) -> Result<Vec<bool>, ClientError> {
         let mut is_new = Vec::with_capacity(files.len());
-        // A long list of parts takes several messages. An earlier client may have sent only some of
-        // them, so such a tree is always recorded again.
-        let is_long = parts.len() > PARTS_PER_MESSAGE;
-
         while is_new.len() < files.len() {
             let begin = is_new.len();
             let batch = &files[begin..begin + batch_length(&files[begin..])];
-            let recorded = self.recorded(batch)?;
-            is_new.extend(recorded.iter().map(|recorded| *recorded == Recorded::No));
+            let batch: Vec<_> = batch
+                .iter()
+                .map(|&staged| BatchFile { staged, parts })
+                .collect();
 
-            // A file that nothing refers to is uploaded again. That transfers no content, but keeps
-            // the file from being deleted.
-            let is_kept = |at: &usize| {
-                recorded[at - begin] == Recorded::Needed && trust == Trust::Known && !is_long
-            };
-            let (known, mut missing): (Vec<usize>, Vec<usize>) =
-                (begin..is_new.len()).partition(is_kept);
-            let ids: Vec<FileId> = known.iter().map(|at| files[*at].file).collect();
-            for (at, is_there) in known.into_iter().zip(self.have_each(&ids)?) {
-                if is_there {
-                    self.add_transferred(files[at].length);
+            let mut missing = Vec::new();
+            for (at, found) in self.find_each(&batch, trust)?.into_iter().enumerate() {
+                is_new.push(found == Found::Nowhere);
+                if found == Found::Stored {
+                    self.add_transferred(batch[at].staged.length);
                 } else {
                     missing.push(at);
                 }
             }
-
-            // The stored files are recorded even after a refusal. Otherwise they would count
-            // against the account's limit, and it could not delete them.
-            let PutBatch { stored, refusal } =
-                self.put_each(files, &missing, trust, &mut source)?;
-            for parts in parts
-                .chunks(PARTS_PER_MESSAGE)
-                .chain(parts.is_empty().then_some(parts))
-            {
-                self.record_each(&stored, parts)?;
-            }
-            if let Some(refusal) = refusal {
-                return Err(put_failed(refusal));
-            }
+            self.upload_batch(&batch, &missing, trust, |at| source(begin + at))?;
         }
         Ok(is_new)
+    }
+
+    /// Finds out which files are stored, with one question to the masters for each, and one to
+    /// storage for all.
+    pub(crate) fn find_each(
+        &mut self,
+        files: &[BatchFile<'_>],
+        trust: Trust,
+    ) -> Result<Vec<Found>, ClientError> {
+        let staged: Vec<Staged> = files.iter().map(|file| file.staged).collect();
+        let mut found = Vec::with_capacity(files.len());
+        let mut asked = Vec::new();
+        for (file, recorded) in files.iter().zip(self.recorded(&staged)?) {
+            // A long list of parts takes several messages. An earlier client may have sent only some
+            // of them, so such a tree is always recorded again.
+            let is_trusted = trust == Trust::Known && file.parts.len() <= PARTS_PER_MESSAGE;
+            if recorded == Recorded::No {
+                found.push(Found::Nowhere);
+            } else if !is_trusted {
+                found.push(Found::Recorded);
+            } else if recorded == Recorded::Idle {
+                asked.extend(file.parts);
+                found.push(Found::Idle);
+            } else {
+                asked.push(file.staged.file);
+                asked.extend(file.parts);
+                found.push(Found::Stored);
+            }
+        }
+
+        let mut lost = BTreeSet::new();
+        for asked in asked.chunks(FILES_PER_QUESTION_MAX) {
+            let answers = asked.iter().zip(self.have_each(asked)?);
+            lost.extend(
+                answers
+                    .filter(|(_, is_there)| !is_there)
+                    .map(|(file, _)| *file),
+            );
+        }
+        for (file, found) in files.iter().zip(&mut found) {
+            let mut own = file.parts.iter().chain([&file.staged.file]);
+            if *found != Found::Nowhere && own.any(|file| lost.contains(file)) {
+                *found = Found::Recorded;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Uploads and records the files at the indexes `wanted`. A tree must come after its parts,
+    /// unless those are stored.
+    pub(crate) fn upload_batch(
+        &mut self,
+        files: &[BatchFile<'_>],
+        wanted: &[usize],
+        trust: Trust,
+        mut source: impl FnMut(usize) -> Result<Source, ClientError>,
+    ) -> Result<(), ClientError> {
+        let staged: Vec<Staged> = files.iter().map(|file| file.staged).collect();
+        let PutBatch {
+            mut stored,
+            refusal,
+        } = self.put_each(&staged, wanted, trust, &mut source)?;
+
+        // The stored files are recorded even after a refusal. Otherwise they would count against the
+        // account's limit, and it could not delete them.
+        if refusal.is_some() {
+            stored.retain(|(at, _)| files[*at].parts.is_empty());
+        }
+        stored.sort_by_key(|(at, _)| *at);
+        let records = stored.iter().map(|(at, file)| (file, files[*at].parts));
+        self.record_each(records)?;
+
+        refusal.map_or(Ok(()), |refusal| Err(put_failed(refusal)))
     }
 
     /// Asks storage which of `files` it has.
@@ -290,22 +365,9 @@ impl Connection {
         now: Instant,
     ) -> Result<Option<Instant>, ClientError> {
         for upload in open.iter_mut() {
-            for action in upload.put.actions(now) {
-                let frames = match action {
-                    PutAction::Send { frame } => Frames::from(frame),
-                    PutAction::SendBlock {
-                        frame,
-                        offset,
-                        length,
-                    } => [
-                        frame,
-                        upload.source.read(offset, length).map_err(put_failed)?,
-                    ]
-                    .into(),
-                };
-                // If the queue is full, the frame is lost and sent again later.
-                let _ = self.endpoint.send(storage, frames);
-            }
+            let OpenPut { put, source, .. } = upload;
+            put.send(source, &mut self.endpoint, storage, now)
+                .map_err(put_failed)?;
         }
 
         let deadlines = open.iter().filter_map(|upload| upload.put.next_deadline());
@@ -362,7 +424,11 @@ impl Connection {
     }
 
     /// Reports the progress, removes the completed uploads, and returns their receipts.
-    fn finish_puts(&mut self, files: &[Staged], open: &mut Vec<OpenPut>) -> Vec<StoredFile> {
+    fn finish_puts(
+        &mut self,
+        files: &[Staged],
+        open: &mut Vec<OpenPut>,
+    ) -> Vec<(usize, StoredFile)> {
         let held = open.iter().map(|upload| upload.put.held()).sum();
         let total = open.iter().map(|upload| upload.content.length).sum();
         self.report_progress(held, Some(total));
@@ -370,13 +436,14 @@ impl Connection {
         let mut stored = Vec::new();
         for upload in open.extract_if(.., |upload| upload.put.receipts().is_some()) {
             let staged = &files[upload.at];
-            stored.push(StoredFile {
+            let file = StoredFile {
                 file: staged.file,
                 hash: staged.hash,
                 length: staged.length,
                 class: class_of(staged),
                 receipts: upload.put.receipts().unwrap_or_default().to_vec(),
-            });
+            };
+            stored.push((upload.at, file));
             self.add_transferred(staged.length);
         }
         stored
@@ -388,16 +455,22 @@ impl Connection {
         Put::new(self.cluster.node, upload_number(content.hash), content)
     }
 
-    /// Records stored files with the masters. `parts` are the files that a tree lists.
-    fn record_each(&mut self, stored: &[StoredFile], parts: &[FileId]) -> Result<(), ClientError> {
-        let mut bodies = Vec::with_capacity(stored.len());
-        for file in stored {
-            let mut body = Writer::new();
-            file.encode(&mut body);
-            for part in parts {
-                body.plain(part);
+    /// Records stored files with the masters, in this order. Each comes with the files that it lists.
+    fn record_each<'a>(
+        &mut self,
+        stored: impl Iterator<Item = (&'a StoredFile, &'a [FileId])>,
+    ) -> Result<(), ClientError> {
+        let mut bodies = Vec::new();
+        for (file, parts) in stored {
+            let messages = parts.chunks(PARTS_PER_MESSAGE);
+            for parts in messages.chain(parts.is_empty().then_some(parts)) {
+                let mut body = Writer::new();
+                file.encode(&mut body);
+                for part in parts {
+                    body.plain(part);
+                }
+                bodies.push(body);
             }
-            bodies.push(body);
         }
 
         let sender = self.cluster.node;
@@ -408,7 +481,7 @@ impl Connection {
             }
             .frame(sender, &bodies[at].bytes)
         };
-        self.commit_each(stored.len(), build).map(drop)
+        self.commit_each(bodies.len(), build).map(drop)
     }
 }
 

@@ -4,6 +4,9 @@
 //! The masters are asked for chunks first and for the list of segments second: a record that moves
 //! to a segment in between is then found twice instead of not at all.
 
+use std::collections::BTreeMap;
+
+use content::StoredRange;
 use wire::query::{ListChunks, ListRemains, ListSegments, Page, Paging};
 use wire::record::ChunkRecord;
 use wire::segment::{Segment, SegmentRecord};
@@ -54,17 +57,24 @@ impl Connection {
         first: u32,
         limit: u32,
     ) -> Result<Vec<ChunkRecord>, ClientError> {
+        Ok(self.remains_page(job, first, limit)?.items)
+    }
+
+    fn remains_page(
+        &mut self,
+        job: JobId,
+        first: u32,
+        limit: u32,
+    ) -> Result<Page<ChunkRecord>, ClientError> {
         let page = Paging {
             start: None,
             limit: Some(limit),
         };
-        Ok(self
-            .ask(&ListRemains {
-                job,
-                first_chunk: first,
-                page,
-            })?
-            .items)
+        self.ask(&ListRemains {
+            job,
+            first_chunk: first,
+            page,
+        })
     }
 
     /// Returns the record of an attempt of a chunk, with its outputs. Without `attempt`, returns
@@ -75,18 +85,44 @@ impl Connection {
         chunk: &ChunkRecord,
         attempt: Option<u32>,
     ) -> Result<Option<ChunkRecord>, ClientError> {
-        let has_bundle = chunk.result.is_some_and(|result| result.bundle.is_some());
-        // The record of a finished chunk is its result, even if it has no outputs.
-        let is_result = has_bundle || chunk.state == ChunkState::Finished;
-        if is_result && attempt.is_none_or(|attempt| attempt == chunk.attempt) {
-            return Ok(Some(chunk.clone()));
+        let mut runs = self.attempts_of(job, std::slice::from_ref(chunk), attempt)?;
+        Ok(runs.pop().flatten())
+    }
+
+    /// Like `attempt_of`, for chunks in the order of their indexes.
+    pub fn attempts_of(
+        &mut self,
+        job: JobId,
+        chunks: &[ChunkRecord],
+        attempt: Option<u32>,
+    ) -> Result<Vec<Option<ChunkRecord>>, ClientError> {
+        // The wanted run of each chunk, for the indexes below `known_end`.
+        let mut known = BTreeMap::new();
+        let mut known_end = 0;
+
+        let mut runs = Vec::with_capacity(chunks.len());
+        for chunk in chunks {
+            let has_bundle = chunk.result.is_some_and(|result| result.bundle.is_some());
+            // The record of a finished chunk is its result, even if it has no outputs.
+            let is_result = has_bundle || chunk.state == ChunkState::Finished;
+            if is_result && attempt.is_none_or(|attempt| attempt == chunk.attempt) {
+                runs.push(Some(chunk.clone()));
+                continue;
+            }
+
+            if u64::from(chunk.chunk) >= known_end {
+                let page = self.remains_page(job, chunk.chunk, ATTEMPTS_MAX)?;
+                // The next page may have further runs of the last chunk.
+                let last = page.items.last().filter(|_| page.next.is_some());
+                known_end = last.map_or(u64::MAX, |last| last.chunk.into());
+
+                let remains = page.items.into_iter();
+                let wanted = remains.filter(|run| attempt.is_none_or(|it| it == run.attempt));
+                known = wanted.map(|run| (run.chunk, run)).collect();
+            }
+            runs.push(known.remove(&chunk.chunk));
         }
-        let remains = self.remains_from(job, chunk.chunk, ATTEMPTS_MAX)?;
-        let mut remains = remains.into_iter().filter(|kept| kept.chunk == chunk.chunk);
-        Ok(match attempt {
-            Some(attempt) => remains.find(|kept| kept.attempt == attempt),
-            None => remains.next_back(),
-        })
+        Ok(runs)
     }
 
     /// Adds the chunks of `range` that are in segments to those that the masters returned.
@@ -126,7 +162,9 @@ impl Connection {
             .is_none_or(|(last, segment)| *last != wanted || segment.job != job)
         {
             let mut bytes = Vec::new();
-            self.read_whole(wanted.hash, wanted.length, &mut bytes)?;
+            let range = StoredRange::of_file(wanted.hash, wanted.length);
+            let mut list = self.read_list([range]);
+            self.read_range(&mut list, range, &mut bytes)?;
             let segment = Segment::decode(&bytes)?;
             if segment.job != job || segment.range() != wanted.range {
                 let what = format!(

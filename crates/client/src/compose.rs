@@ -59,11 +59,12 @@ impl Connection {
     /// Stores one file with the contents of these results, in order.
     pub fn join_results(&mut self, results: &[ResultEntry]) -> Result<Staged, ClientError> {
         let mut file = temporary_file().map_err(put_failed)?;
+        let mut list = self.result_list(results);
         for result in results
             .iter()
             .filter(|result| result.entry.kind == EntryKind::File)
         {
-            self.read_result(result, &mut file)
+            self.read_result(&mut list, result, &mut file)
                 .map_err(|error| match error {
                     ReadError::Client(ClientError::Refused { code, detail }) => {
                         ClientError::Refused {

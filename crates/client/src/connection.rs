@@ -19,6 +19,7 @@ use node::settings::Server;
 use node::signal::Stop;
 use node::{Clock, Endpoint, EndpointConfig, Frame, PeerClass};
 use wire::query::{GetStatus, Question};
+use wire::record::NodeRecord;
 use wire::segment::{Segment, SegmentRecord};
 use wire::{
     BootNonce, Duration, ErrorCode, Instant, MasterAddress, Masters, NodeId, PeerId, Role, ToClient,
@@ -73,11 +74,13 @@ pub struct Connection {
     first: PeerId,
     /// Connections to storage nodes, each with the node's endpoint.
     pub(crate) storages: BTreeMap<NodeId, (String, PeerId)>,
+    /// The last answer of `nodes`.
+    pub(crate) listed_nodes: Vec<NodeRecord>,
     /// The storage node that receives uploads, chosen on first use.
     pub(crate) storage_node: Option<NodeId>,
     /// The storage nodes to read from, in order of preference, with their names.
     pub(crate) holders: Vec<(PeerId, String)>,
-    last_request: u64,
+    pub(crate) last_request: u64,
     /// Random state for the jitter that spreads out the retries of many clients.
     jitter: u64,
     /// Highest log index in an answer so far. Later answers must include it.
@@ -144,6 +147,7 @@ impl Connection {
             masters,
             first,
             storages: BTreeMap::new(),
+            listed_nodes: Vec::new(),
             storage_node: None,
             holders: Vec::new(),
             last_request: lower >> 1,

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::record::{ChunkRecord, JobRecord};
-use wire::{Cause, ChunkState, NodeId, OutputStream};
+use wire::{Cause, ChunkState, FileAddress, NodeId, OutputStream};
 
-use crate::{ClientError, Connection};
+use crate::{ClientError, Connection, ReadList};
 
 /// Number of bytes at the end of a stream that are searched for each of its last lines.
 const LAST_LINE_SIZE_MAX: u64 = 1024;
@@ -91,28 +91,58 @@ impl Connection {
         stream: OutputStream,
         count: usize,
     ) -> Vec<String> {
-        let bundle = chunk.result.as_ref().and_then(|result| result.bundle);
-        let Some(address) = bundle.and_then(|bundle| bundle.stream(stream)) else {
-            return Vec::new();
-        };
-
-        let length = address.piece.map_or(0, |(_, length)| length);
-        let end = address.skip(length.saturating_sub(LAST_LINE_SIZE_MAX * count as u64));
-        let bytes = end
-            .and_then(|end| self.read_bytes(end).ok())
-            .unwrap_or_default();
-
-        let text = String::from_utf8_lossy(&bytes);
-        // A progress bar overwrites its line.
-        let shown = |line: &str| {
-            line.rsplit('\r')
-                .find(|part| !part.is_empty())
-                .unwrap_or_default()
-                .to_owned()
-        };
-        let lines: Vec<String> = text.trim_end().lines().map(shown).collect();
-        lines[lines.len().saturating_sub(count)..].to_vec()
+        let end = end_of(chunk, stream, count);
+        let bytes = end.and_then(|end| self.read_bytes(end).ok());
+        last_lines_in(&bytes.unwrap_or_default(), count)
     }
+
+    /// Makes a list of chunks that are read with `last_line`.
+    pub fn last_line_list(&mut self, chunks: &[ChunkRecord]) -> ReadList {
+        self.piece_list(chunks.iter().flat_map(ends_with_last_line))
+    }
+
+    /// The last line of a failed chunk's standard error, or else of its standard output.
+    pub fn last_line(
+        &mut self,
+        list: &mut ReadList,
+        chunk: &ChunkRecord,
+    ) -> Result<Option<String>, ClientError> {
+        for end in ends_with_last_line(chunk) {
+            let mut bytes = Vec::new();
+            self.read_piece(list, end, &mut bytes)?;
+            if let Some(line) = last_lines_in(&bytes, 1).pop() {
+                return Ok(Some(line));
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn ends_with_last_line(chunk: &ChunkRecord) -> impl Iterator<Item = FileAddress> {
+    let error = end_of(chunk, OutputStream::Error, 1).filter(|_| chunk.state == ChunkState::Failed);
+    error
+        .into_iter()
+        .chain(end_of(chunk, OutputStream::Output, 1))
+}
+
+/// The piece of a stream in which its last `count` lines are searched.
+fn end_of(chunk: &ChunkRecord, stream: OutputStream, count: usize) -> Option<FileAddress> {
+    let address = chunk.result?.bundle?.stream(stream)?;
+    let (_, length) = address.piece?;
+    address.skip(length.saturating_sub(LAST_LINE_SIZE_MAX * count as u64))
+}
+
+fn last_lines_in(bytes: &[u8], count: usize) -> Vec<String> {
+    let text = String::from_utf8_lossy(bytes);
+    // A progress bar overwrites its line.
+    let shown = |line: &str| {
+        line.rsplit('\r')
+            .find(|part| !part.is_empty())
+            .unwrap_or_default()
+            .to_owned()
+    };
+    let lines: Vec<String> = text.trim_end().lines().map(shown).collect();
+    lines[lines.len().saturating_sub(count)..].to_vec()
 }
 
 /// Why a chunk failed, such as `exit 4`.

@@ -1,29 +1,24 @@
-//! Describes, uploads and downloads files.
+//! Describes and uploads files, and lists the outputs of chunks.
 //!
 //! File contents travel directly between client and storage nodes. The masters only record that a
 //! file exists, after they have checked the storage nodes' receipts.
 
-use std::fs::File;
-use std::io::{Read, Seek, SeekFrom, Write};
+use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use content::{Download, Source};
-use wire::limit::BLOCK_SIZE;
+use content::{RangeCheck, Source, StoredRange};
 use wire::record::ChunkRecord;
 use wire::result::{Bundle, OutputEntry, OutputIndex};
 use wire::{ErrorCode, FileAddress, FileClass, FileId, Hash};
 
 use crate::batch::{Staged, Trust};
-use crate::error::{ReadError, put_failed};
-use crate::{ClientError, Connection};
+use crate::error::put_failed;
+use crate::{ClientError, Connection, ReadList};
 
 /// Maximum size of a chunk's output index (the list of its output files), in bytes. An entry takes
 /// about 100 bytes.
 const OUTPUT_INDEX_SIZE_MAX: u64 = 256 << 20;
-
-/// Output indexes that lie within this many bytes of each other are fetched in one read.
-const READ_TOGETHER_MAX: u64 = 256 << 10;
 
 /// The source of an input.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,90 +107,6 @@ impl Connection {
             .map(|_| ())
     }
 
-    /// Writes a stored file or a piece of one to `into`, and returns the number of bytes. For a
-    /// whole file, only verified bytes are written; a piece cannot be verified.
-    pub fn read_to(
-        &mut self,
-        address: FileAddress,
-        into: &mut dyn Write,
-    ) -> Result<u64, ReadError> {
-        let Some(piece) = address.piece else {
-            let record = self
-                .file(address.file)?
-                .ok_or_else(|| file_unknown(address.file))?;
-            return self.read_whole(record.hash, record.length, into);
-        };
-        let download =
-            Download::of_piece(self.cluster.node, self.next_request(), address.file, piece);
-        self.finish_download(download, into)
-    }
-
-    /// Like `read_to`, for a piece that the caller verifies. If no storage node has a correct copy
-    /// of the file, a damaged one may still contain the right bytes.
-    pub(crate) fn read_verified(
-        &mut self,
-        address: FileAddress,
-        into: &mut dyn Write,
-    ) -> Result<u64, ReadError> {
-        match (self.read_to(address, into), address.piece) {
-            (
-                Err(ReadError::Client(ClientError::Refused {
-                    code: ErrorCode::FileUnknown,
-                    ..
-                })),
-                Some(piece),
-            ) => {
-                let mut download =
-                    Download::of_piece(self.cluster.node, self.next_request(), address.file, piece);
-                download.allows_damage = true;
-                self.finish_download(download, into)
-            }
-            (read, _) => read,
-        }
-    }
-
-    /// Like `read_to`, for a file whose hash and length are known.
-    pub(crate) fn read_whole(
-        &mut self,
-        hash: Hash,
-        length: u64,
-        into: &mut dyn Write,
-    ) -> Result<u64, ReadError> {
-        let download = Download::of_file(self.cluster.node, self.next_request(), hash, length);
-        self.finish_download(download, into)
-    }
-
-    /// Completes `part`, an interrupted download, and returns the file's length. The download
-    /// resumes at the first block that is missing or wrong.
-    pub fn read_rest(&mut self, file: FileId, part: &mut File) -> Result<u64, ReadError> {
-        let record = self.file(file)?.ok_or_else(|| file_unknown(file))?;
-        let mut download = Download::of_file(
-            self.cluster.node,
-            self.next_request(),
-            record.hash,
-            record.length,
-        );
-        self.begin_download(&mut download)?;
-        self.wait_for_download(&mut download, |download, _| {
-            download.has_outline().then_some(())
-        })?;
-        let mut block = Vec::with_capacity(BLOCK_SIZE);
-        loop {
-            block.clear();
-            Read::take(&mut *part, BLOCK_SIZE as u64)
-                .read_to_end(&mut block)
-                .map_err(ReadError::Output)?;
-            if !download.skip(&block) {
-                break;
-            }
-        }
-        let end = download.position();
-        part.set_len(end)
-            .and_then(|()| part.seek(SeekFrom::Start(end)))
-            .map_err(ReadError::Output)?;
-        self.finish_download(download, part)
-    }
-
     /// Lists the outputs of each chunk. A list that cannot be read, for example because its file is
     /// lost, does not affect the others: the inner `Err` has the reason.
     pub fn outputs_of(
@@ -209,94 +120,65 @@ impl Connection {
                 .filter(Bundle::has_outputs)
         };
         let bundles: Vec<Bundle> = chunks.iter().filter_map(bundle).collect();
-        let outputs = |index: Option<OutputIndex>| index.map_or(Vec::new(), |index| index.outputs);
+        let mut list = self.index_list(&bundles);
 
-        let mut lists = Vec::with_capacity(bundles.len());
-        match self.output_indexes(&bundles) {
-            Ok(indexes) => lists.extend(indexes.into_iter().map(|index| Ok(outputs(index)))),
-            Err(error) if error.affects_all() => return Err(error),
-            Err(error @ ClientError::NoStorage { .. }) => {
-                lists.resize(bundles.len(), Err(error.to_string()))
+        let mut lists = Vec::with_capacity(chunks.len());
+        let mut outage = None;
+        for bundle in chunks.iter().map(bundle) {
+            let Some(bundle) = bundle else {
+                lists.push(Ok(Vec::new()));
+                continue;
+            };
+            if let Some(why) = &outage {
+                lists.push(Err(String::clone(why)));
+                continue;
             }
-            Err(_) => {
-                for bundle in &bundles {
-                    lists.push(match self.output_indexes(std::slice::from_ref(bundle)) {
-                        Ok(mut indexes) => Ok(outputs(indexes.pop().flatten())),
-                        Err(error) if error.affects_all() => return Err(error),
-                        Err(error) => Err(error.to_string()),
-                    });
+
+            lists.push(match self.output_index(&mut list, &bundle) {
+                Ok(index) => Ok(index.map_or(Vec::new(), |index| index.outputs)),
+                Err(error) if error.affects_all() => return Err(error),
+                Err(error @ ClientError::NoStorage { .. }) => {
+                    Err(outage.insert(error.to_string()).clone())
                 }
-            }
+                Err(error) => Err(error.to_string()),
+            });
         }
-
-        let mut lists = lists.into_iter();
-        let list = |chunk| {
-            bundle(chunk)
-                .and_then(|_| lists.next())
-                .unwrap_or(Ok(Vec::new()))
-        };
-        Ok(chunks.iter().map(list).collect())
+        Ok(lists)
     }
 
-    /// Reads the output index of each bundle that has one. Indexes that are close together are read
-    /// in one piece.
+    /// Reads the output index of each bundle that has one.
     pub(crate) fn output_indexes(
         &mut self,
         bundles: &[Bundle],
     ) -> Result<Vec<Option<OutputIndex>>, ClientError> {
-        let mut indexes = vec![None; bundles.len()];
-        let mut order: Vec<usize> = (0..bundles.len())
-            .filter(|at| bundles[*at].index_length > 0)
-            .collect();
-        order.sort_by_key(|at| (bundles[*at].file, bundles[*at].offset));
-
-        let mut rest = &order[..];
-        while let Some(first) = rest.first().map(|at| &bundles[*at]) {
-            if first.index_length > OUTPUT_INDEX_SIZE_MAX {
-                let what = format!(
-                    "an output index has {} bytes, the limit is {OUTPUT_INDEX_SIZE_MAX}",
-                    first.index_length
-                );
-                return Err(ClientError::Protocol(what));
-            }
-
-            let end = |bundle: &Bundle| bundle.offset.saturating_add(bundle.index_length);
-            let is_near = |at: &usize| {
-                let bundle = &bundles[*at];
-                bundle.file == first.file
-                    && end(bundle) <= end(first).max(first.offset + READ_TOGETHER_MAX)
-            };
-            let (near, after) = rest.split_at(rest.iter().take_while(|at| is_near(at)).count());
-
-            let length = near.iter().map(|at| end(&bundles[*at])).max().unwrap_or(0) - first.offset;
-            let piece = Some((first.offset, length));
-            let mut bytes = Vec::new();
-            // It is safe to read from a damaged copy: a damaged index fails to decode, or its
-            // hashes do not match the files.
-            self.read_verified(
-                FileAddress {
-                    file: first.file,
-                    piece,
-                },
-                &mut bytes,
-            )?;
-
-            for at in near {
-                let bundle = &bundles[*at];
-                let begin = (bundle.offset - first.offset) as usize;
-                indexes[*at] = Some(OutputIndex::decode(
-                    &bytes[begin..begin + bundle.index_length as usize],
-                )?);
-            }
-            rest = after;
-        }
-        Ok(indexes)
+        let mut list = self.index_list(bundles);
+        let read = |bundle| self.output_index(&mut list, bundle);
+        bundles.iter().map(read).collect()
     }
 
-    pub(crate) fn read_bytes(&mut self, address: FileAddress) -> Result<Vec<u8>, ClientError> {
+    fn index_list(&mut self, bundles: &[Bundle]) -> ReadList {
+        let ranges = bundles.iter().filter_map(index_range);
+        self.read_list(ranges.filter(|range| range.length <= OUTPUT_INDEX_SIZE_MAX))
+    }
+
+    fn output_index(
+        &mut self,
+        list: &mut ReadList,
+        bundle: &Bundle,
+    ) -> Result<Option<OutputIndex>, ClientError> {
+        let Some(range) = index_range(bundle) else {
+            return Ok(None);
+        };
+        if range.length > OUTPUT_INDEX_SIZE_MAX {
+            return Err(ClientError::Protocol(format!(
+                "an output index has {} bytes, the limit is {OUTPUT_INDEX_SIZE_MAX}",
+                range.length
+            )));
+        }
+
         let mut bytes = Vec::new();
-        self.read_to(address, &mut bytes)?;
-        Ok(bytes)
+        self.read_range(list, range, &mut bytes)?;
+        Ok(Some(OutputIndex::decode(&bytes)?))
     }
 
     /// Begins a transfer of several files. Until `end_transfer`, progress is reported relative to
@@ -326,6 +208,12 @@ impl Connection {
             on_progress(done, total);
         }
     }
+}
+
+/// It is safe to read from a damaged copy: a damaged index fails to decode, or its hashes do not
+/// match the files.
+fn index_range(bundle: &Bundle) -> Option<StoredRange> {
+    StoredRange::of_piece(bundle.index()?, RangeCheck::Caller)
 }
 
 /// Copies everything that `reader` returns to a temporary file, for `Connection::store`.

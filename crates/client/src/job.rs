@@ -227,9 +227,11 @@ impl Connection {
     }
 
     /// Fails if no connected or planned worker can run a chunk of one of these jobs.
-    /// The masters check this again.
+    /// The masters check this again. Call it before their files are uploaded.
     pub fn check_fit(&mut self, drafts: &[JobDraft]) -> Result<(), ClientError> {
         let nodes = self.nodes()?;
+        self.prepare_uploads();
+
         let owner = self.own_account()?;
         let now = self.clock.wall();
         let workers = nodes

@@ -28,6 +28,7 @@ mod ledger;
 mod member;
 mod output;
 mod query;
+mod read;
 pub mod reason;
 pub mod report;
 pub mod request;
@@ -59,6 +60,7 @@ pub use keep::{Checked, FileCheck};
 pub use ledger::escaped;
 pub use node::quantity::{self, ParseError};
 pub use output::{OUTPUT_INTERVAL, OutputCursor, ReadOutcome};
+pub use read::ReadList;
 pub use request::JobRequest;
 pub use rerun::Rerun;
 pub use results::{

@@ -349,7 +349,16 @@ impl Connection {
             | ChunkState::Canceled
             | ChunkState::Aborted => {}
         }
+        self.read_stored_output(cursor, chunk, to)
+    }
 
+    /// Writes the rest of the output of a chunk that has ended.
+    pub fn read_stored_output(
+        &mut self,
+        cursor: &mut OutputCursor,
+        chunk: ChunkRecord,
+        to: &mut dyn Write,
+    ) -> Result<ReadOutcome, ReadError> {
         // A canceled chunk has no result, but its last run may have left output.
         let run = self.attempt_of(cursor.job, &chunk, None)?;
         let Some(ChunkRecord {

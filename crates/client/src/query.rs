@@ -289,7 +289,21 @@ impl Connection {
                 let _ = self.cluster.add_master(&address.endpoint, address.key);
             }
         }
+
+        self.listed_nodes.clone_from(&nodes);
         Ok(nodes)
+    }
+
+    /// Like `nodes`, but returns the last list if one of its nodes is wanted.
+    pub fn nodes_with(
+        &mut self,
+        is_wanted: impl Fn(&NodeRecord) -> bool,
+    ) -> Result<Vec<NodeRecord>, ClientError> {
+        if self.listed_nodes.iter().any(is_wanted) {
+            Ok(self.listed_nodes.clone())
+        } else {
+            self.nodes()
+        }
     }
 
     /// Returns statistics about how programs read their inputs on each worker.

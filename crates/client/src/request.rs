@@ -223,9 +223,6 @@ pub struct JobRequest {
     /// command runs. The container has no network.
     #[arg(long, value_name = "FILE", help_heading = COMMAND)]
     pub image: Option<Text>,
-    /// Fetch all inputs completely, instead of only the parts that are read
-    #[arg(long, help_heading = COMMAND)]
-    pub prefetch: bool,
     /// Note to keep with the job, e.g. run=first; can be repeated
     ///
     /// Tags have no effect. Every account can see them, except the one with the key `comment`.

@@ -1,18 +1,13 @@
-//! The storage nodes of a connection: which one receives uploads, and from which ones files are
-//! read.
+//! The storage nodes of a connection: the connections to them, and which one receives uploads.
 
 use std::collections::BTreeSet;
-use std::io::Write;
 
-use content::{Download, FetchError, HolderAddress};
+use content::HolderAddress;
 use node::Frame;
 use wire::record::NodeRecord;
-use wire::{
-    Duration, ErrorCode, FileAddress, FileId, FixedPart, HaveRequest, Instant, NodeId, PeerId,
-    Role, ToClient,
-};
+use wire::{Duration, ErrorCode, FileId, FixedPart, HaveRequest, NodeId, PeerId, Role, ToClient};
 
-use crate::{ClientError, Connection, ReadError};
+use crate::{ClientError, Connection};
 
 /// Time without an answer after which another storage node is used, if there is one.
 pub(crate) const STORAGE_SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -23,15 +18,20 @@ const MESSAGES_PER_TURN_MAX: usize = 64;
 impl Connection {
     /// All storage nodes. Lost ones come last: they may return.
     pub(crate) fn storage_nodes(&mut self) -> Result<Vec<NodeRecord>, ClientError> {
-        let mut nodes = self.nodes()?;
-        nodes.retain(|node| node.role == Role::Storage);
-        nodes.sort_by_key(|node| node.state);
-        if nodes.is_empty() {
-            return Err(ClientError::NoStorage {
-                what: "the cluster has no storage node".into(),
-            });
+        storages_among(self.nodes()?)
+    }
+
+    /// Like `storage_nodes`, but the list may be old.
+    pub(crate) fn known_storage_nodes(&mut self) -> Result<Vec<NodeRecord>, ClientError> {
+        storages_among(self.nodes_with(|node| node.role == Role::Storage)?)
+    }
+
+    /// Starts to connect to the storage node that will receive uploads, if one is known, so that the
+    /// handshake overlaps with other requests. An error shows when the node is used.
+    pub(crate) fn prepare_uploads(&mut self) {
+        if self.listed_nodes.iter().any(|it| it.role == Role::Storage) {
+            let _ = self.storage();
         }
-        Ok(nodes)
     }
 
     /// Connects to a storage node, unless it is connected.
@@ -65,7 +65,7 @@ impl Connection {
         if let Some((_, peer)) = self.storage_node.and_then(|node| self.storages.get(&node)) {
             return Ok(*peer);
         }
-        let node = self.storage_nodes()?.swap_remove(0);
+        let node = self.known_storage_nodes()?.swap_remove(0);
         self.storage_node = Some(node.node);
         self.connect_storage(&node)
     }
@@ -171,99 +171,6 @@ impl Connection {
         messages
     }
 
-    /// Starts a download from the cached list of storage nodes. The list is fetched if it is empty.
-    pub(crate) fn begin_download(&mut self, download: &mut Download) -> Result<(), ClientError> {
-        if self.holders.is_empty() {
-            return self.update_holders(download).map(drop);
-        }
-        download.set_holders(&self.holders, self.clock.now());
-        Ok(())
-    }
-
-    /// Fetches the list of storage nodes from the masters, and passes it to the download. Returns
-    /// true if it contains a new node or connection.
-    fn update_holders(&mut self, download: &mut Download) -> Result<bool, ClientError> {
-        let nodes = match self.storage_nodes() {
-            Ok(nodes) => nodes,
-            Err(error) if self.holders.is_empty() || matches!(error, ClientError::Interrupted) => {
-                return Err(error);
-            }
-            // Without a master there is no newer list of nodes. The known ones may answer again.
-            Err(_) => return Ok(false),
-        };
-        let connect = |node: &NodeRecord| Ok((self.connect_storage(node)?, node.name.clone()));
-        let holders = nodes
-            .iter()
-            .map(connect)
-            .collect::<Result<Vec<_>, ClientError>>()?;
-        let is_changed = holders.iter().any(|holder| !self.holders.contains(holder));
-        self.holders = holders;
-        download.set_holders(&self.holders, self.clock.now());
-        Ok(is_changed)
-    }
-
-    /// Writes the rest of a download to `into`. Returns the length of the whole download.
-    pub(crate) fn finish_download(
-        &mut self,
-        mut download: Download,
-        into: &mut dyn Write,
-    ) -> Result<u64, ReadError> {
-        self.begin_download(&mut download)?;
-        while !download.is_complete() {
-            let block = self.wait_for_download(&mut download, Download::next_block)?;
-            into.write_all(&block).map_err(ReadError::Output)?;
-            self.report_progress(download.position(), Some(download.length));
-        }
-        // The next file is probably on the same node.
-        if let Some(at) = self
-            .holders
-            .iter()
-            .position(|(peer, _)| Some(*peer) == download.sender)
-        {
-            self.holders[..=at].rotate_right(1);
-        }
-        Ok(download.length)
-    }
-
-    /// Waits until `take` returns a part of the download.
-    pub(crate) fn wait_for_download<T>(
-        &mut self,
-        download: &mut Download,
-        take: impl Fn(&mut Download, Instant) -> Option<T>,
-    ) -> Result<T, ClientError> {
-        let mut received_at = self.clock.now();
-        let mut silent_since = received_at;
-        // The first turn does not wait. It handles messages that arrived while a slow writer was
-        // busy: that time does not count as silence of the node.
-        let mut deadline = received_at;
-        loop {
-            self.check_signals()?;
-            match download.turn(&mut self.endpoint, self.clock, deadline) {
-                Ok(true) => {
-                    received_at = self.clock.now();
-                    silent_since = received_at;
-                }
-                Ok(false) => {}
-                // Another node may have the file.
-                Err(FetchError::FileUnknown(_)) if self.update_holders(download)? => {}
-                Err(error) => return Err(fetch_failed(download.address, error)),
-            }
-            let now = self.clock.now();
-            if let Some(taken) = take(download, now) {
-                return Ok(taken);
-            }
-
-            if now.since(received_at) >= self.timeout {
-                return Err(self.silent_storage("read", download.address.file));
-            }
-            if now.since(silent_since) >= STORAGE_SILENCE_MAX {
-                self.update_holders(download)?;
-                silent_since = self.clock.now();
-            }
-            deadline = (received_at + self.timeout).min(silent_since + STORAGE_SILENCE_MAX);
-        }
-    }
-
     pub(crate) fn silent_storage(&self, verb: &str, file: FileId) -> ClientError {
         let waited = self.timeout.as_secs();
         ClientError::NoStorage {
@@ -272,29 +179,13 @@ impl Connection {
     }
 }
 
-fn fetch_failed(address: FileAddress, error: FetchError) -> ClientError {
-    match error {
-        FetchError::FileUnknown(address) => {
-            let detail = format!(
-                "no storage node has file {}: it was lost or deleted",
-                address.file
-            );
-            ClientError::Refused {
-                code: ErrorCode::FileUnknown,
-                detail,
-            }
-        }
-        // A range beyond the end of the file is the only invalid request that a caller can cause.
-        FetchError::Refused {
-            code: ErrorCode::InvalidRequest,
-            ..
-        }
-        | FetchError::OutOfRange { .. } => ClientError::OutOfRange { address },
-        FetchError::Refused { code, detail } => ClientError::Refused { code, detail },
-        FetchError::Local { what, why } => ClientError::Local { what, why },
-        error @ (FetchError::Protocol { .. }
-        | FetchError::Mismatch { .. }
-        | FetchError::Wrong { .. }
-        | FetchError::Deadline { .. }) => ClientError::Protocol(error.to_string()),
+fn storages_among(mut nodes: Vec<NodeRecord>) -> Result<Vec<NodeRecord>, ClientError> {
+    nodes.retain(|node| node.role == Role::Storage);
+    nodes.sort_by_key(|node| node.state);
+    if nodes.is_empty() {
+        return Err(ClientError::NoStorage {
+            what: "the cluster has no storage node".into(),
+        });
     }
+    Ok(nodes)
 }

@@ -13,18 +13,24 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use content::{
-    DirectoryEntry, DirectoryHandle, Source, WriteTree, finish_entry, hash_bytes, write_entry,
-    write_tree,
+    DirectoryEntry, DirectoryHandle, Source, StoredRange, WriteTree, finish_entry, hash_bytes,
+    write_entry, write_tree,
 };
 use wire::tree::{Entry, SIZE_MAX, Tree, TreeFile};
 use wire::{FileAddress, FileId, Hash};
 
-use crate::batch::{Staged, Trust};
+use crate::batch::{BatchFile, Found, Staged, Trust};
 use crate::file::whole;
-use crate::{ClientError, Connection, HashIndex, ReadError};
+use crate::{ClientError, Connection, HashIndex, ReadError, ReadList};
 pub use ignore_files::{GIT_IGNORE, IgnoreFiles, ZG_IGNORE};
 use pack::JoinedContent;
 pub use walk::{FileSet, LinkRule, WalkRules};
+
+/// Maximum number of trees that share their round trips, and the limits of each: stored files, and
+/// bytes.
+const TREES_PER_BATCH_MAX: usize = 12;
+const SMALL_PARTS_MAX: usize = 32;
+const SMALL_SIZE_MAX: u64 = 32 << 20;
 
 /// Local files, as they were when they were read.
 #[derive(Debug)]
@@ -82,6 +88,14 @@ impl LocalTree {
         &self.tree
     }
 
+    fn parts(&self) -> Vec<FileId> {
+        self.contents.iter().map(|it| FileId::of(it.hash)).collect()
+    }
+
+    fn is_small(&self) -> bool {
+        self.contents.len() <= SMALL_PARTS_MAX && self.stored_length() <= SMALL_SIZE_MAX
+    }
+
     /// Bytes to store if nothing is stored yet, including the tree.
     pub fn stored_length(&self) -> u64 {
         self.contents
@@ -93,6 +107,72 @@ impl LocalTree {
 }
 
 impl Connection {
+    /// Like `put_tree`, for several trees. Small ones share their round trips, and one that is stored
+    /// costs one question to the masters, however large it is.
+    pub fn put_trees(&mut self, trees: &mut [&mut LocalTree]) -> Result<Vec<bool>, ClientError> {
+        let mut are_new = Vec::with_capacity(trees.len());
+        for trees in trees.chunks_mut(TREES_PER_BATCH_MAX) {
+            let outcomes = match self.put_small_trees(trees) {
+                Err(error @ ClientError::NoStorage { .. }) => return Err(error),
+                // A file may have changed. `put_tree` deals with that.
+                Err(error) if !error.affects_all() => vec![None; trees.len()],
+                outcomes => outcomes?,
+            };
+
+            for (tree, is_new) in trees.iter_mut().zip(outcomes) {
+                are_new.push(is_new.map_or_else(|| self.put_tree(tree, Trust::Known), Ok)?);
+            }
+        }
+        Ok(are_new)
+    }
+
+    /// Returns for each tree whether it was new, or `None` if it is large and not stored.
+    fn put_small_trees(
+        &mut self,
+        trees: &[&mut LocalTree],
+    ) -> Result<Vec<Option<bool>>, ClientError> {
+        let parts: Vec<Vec<FileId>> = trees.iter().map(|tree| tree.parts()).collect();
+
+        // Each file comes with its tree, and with its content unless it is that tree itself.
+        let mut files = Vec::new();
+        let mut origins = Vec::new();
+        for (tree, parts) in trees.iter().zip(&parts) {
+            for content in tree.contents.iter().filter(|_| tree.is_small()) {
+                let staged = whole(content.hash, content.length);
+                files.push(BatchFile { staged, parts: &[] });
+                origins.push((tree, Some(content)));
+            }
+            let staged = tree.staged();
+            files.push(BatchFile { staged, parts });
+            origins.push((tree, None));
+        }
+
+        let mut outcomes = Vec::new();
+        let mut missing = Vec::new();
+        for (at, found) in self
+            .find_each(&files, Trust::Known)?
+            .into_iter()
+            .enumerate()
+        {
+            let (tree, content) = origins[at];
+            let is_settled = tree.is_small() || matches!(found, Found::Idle | Found::Stored);
+            if is_settled && found != Found::Stored {
+                missing.push(at);
+            }
+            if content.is_none() {
+                outcomes.push(is_settled.then_some(found == Found::Nowhere));
+            }
+        }
+
+        self.upload_batch(&files, &missing, Trust::Known, |at| {
+            Ok(match origins[at] {
+                (_, Some(content)) => content.source(),
+                (tree, None) => Source::of_bytes(tree.tree.bytes().clone()),
+            })
+        })?;
+        Ok(outcomes)
+    }
+
     /// Stores the files of a directory that are not stored yet. Returns false if the tree was
     /// stored already. A layer becomes another one if its files have changed since they were read.
     pub fn put_tree(&mut self, tree: &mut LocalTree, trust: Trust) -> Result<bool, ClientError> {
@@ -123,8 +203,7 @@ impl Connection {
         let stored = self.store_each(&parts, &[], trust, |at| Ok(tree.contents[at].source()));
         let stored = stored.and_then(|_| {
             // Store the tree last, so that a stored tree implies that all its files are stored.
-            let listed: Vec<FileId> = parts.iter().map(|part| part.file).collect();
-            self.store_each(&[staged], &listed, trust, |_| {
+            self.store_each(&[staged], &tree.parts(), trust, |_| {
                 Ok(Source::of_bytes(tree.tree.bytes().clone()))
             })
         });
@@ -162,12 +241,11 @@ impl Connection {
         let directory = created.map_err(|error| ClientError::local(root.display(), error))?;
 
         self.begin_transfer(total);
-        let written = write_tree(
-            tree,
-            &directory,
-            root,
-            &mut EntryFetcher { connection: self },
-        );
+        let mut fetcher = EntryFetcher {
+            list: self.read_list(content::ranges_of_tree(tree)),
+            connection: self,
+        };
+        let written = write_tree(tree, &directory, root, &mut fetcher);
         self.end_transfer();
         written
     }
@@ -176,13 +254,13 @@ impl Connection {
 /// Fetches the contents of entries from storage.
 struct EntryFetcher<'a> {
     connection: &'a mut Connection,
+    list: ReadList,
 }
 
 impl EntryFetcher<'_> {
-    fn fetch(&mut self, file: &TreeFile, into: &mut dyn Write) -> Result<(), ReadError> {
-        self.connection
-            .read_whole(file.hash, file.length.get(), into)?;
-        self.connection.add_transferred(file.length.get());
+    fn fetch(&mut self, range: StoredRange, into: &mut dyn Write) -> Result<(), ReadError> {
+        self.connection.read_range(&mut self.list, range, into)?;
+        self.connection.add_transferred(range.length);
         Ok(())
     }
 }
@@ -192,7 +270,8 @@ impl WriteTree for EntryFetcher<'_> {
 
     fn read_pack(&mut self, pack: &TreeFile) -> Result<Vec<u8>, ReadError> {
         let mut bytes = Vec::new();
-        self.fetch(pack, &mut bytes)?;
+        let range = StoredRange::of_file(pack.hash, pack.length.get());
+        self.fetch(range, &mut bytes)?;
         Ok(bytes)
     }
 
@@ -207,22 +286,7 @@ impl WriteTree for EntryFetcher<'_> {
             .create_file(0o600)
             .map_err(|error| self.failed(path, error))?;
 
-        if entry.length() == file.length.get() {
-            self.fetch(file, &mut to)?;
-        } else {
-            let piece = Some((
-                entry.place().map_or(0, |(_, offset)| offset),
-                entry.length(),
-            ));
-            self.connection.read_to(
-                FileAddress {
-                    file: file.file(),
-                    piece,
-                },
-                &mut to,
-            )?;
-            self.connection.add_transferred(entry.length());
-        }
+        self.fetch(StoredRange::of_entry(entry, file), &mut to)?;
         finish_entry(&to, entry).map_err(|error| self.failed(path, error))
     }
 

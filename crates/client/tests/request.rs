@@ -120,7 +120,7 @@ const OPTIONS: &[(&str, &[&str])] = &[
     ("researcher", &["user7"]),
     ("redundancy", &["2", "1"]),
 ];
-const SWITCHES: [&str; 5] = ["prefetch", "noop", "hold", "host_tmp", "no_sandbox"];
+const SWITCHES: [&str; 4] = ["noop", "hold", "host_tmp", "no_sandbox"];
 
 /// A cluster with one file, and jobs 1 and 2, of which the first has ended.
 fn referents() -> Referents {
@@ -292,7 +292,7 @@ proptest! {
     #[test]
     fn a_printed_request_gives_the_same_job(
         options in options(),
-        switches in proptest::sample::subsequence(&SWITCHES[..], 0..=5),
+        switches in proptest::sample::subsequence(&SWITCHES[..], 0..=SWITCHES.len()),
         program in proptest::option::of(prop_oneof![any::<Vec<u8>>(), Just(b"base64:".to_vec())]),
     ) {
         let mut request = JobRequest::from_json(switches.iter().map(|name| (name.to_string(), true.into())).collect())?;

@@ -1,5 +1,10 @@
-//! Reads a file, or a piece of one, into memory, block by block and in order: a [`Supply`] without
-//! a cache.
+//! Reads a list of ranges of stored files into memory, block by block and in order: a [`Supply`]
+//! without a cache.
+//!
+//! Later ranges are requested while the caller reads the current one, so a list takes a few round
+//! trips however long it is. The supply knows each span (`plan.rs`) as a file of its own.
+
+mod plan;
 
 use std::collections::BTreeMap;
 
@@ -12,166 +17,242 @@ use wire::{
 
 use crate::{
     BlockState, Expected, FetchError, NeededData, Outcome, Outline, Supply, SupplyAction,
-    SupplyEvent, SupplySettings, SupplyTask, SupplyTicket, Wanted, blocks,
+    SupplyEvent, SupplySettings, SupplyTask, SupplyTicket, Wanted, WantedRange, blocks, decompress,
 };
+pub use plan::{RangeCheck, StoredRange};
+use plan::{Span, plan};
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
 /// Messages handled per turn.
 const MESSAGES_PER_TURN_MAX: usize = 64;
+/// Bytes that are requested before the caller has come to them. A block counts with at least
+/// `BLOCK_SIZE_MIN`.
+const AHEAD_MAX: u64 = 24 * BLOCK;
+const BLOCK_SIZE_MIN: u64 = BLOCK / 16;
 
-/// The download of one file or piece. The caller sets the holders, which are the nodes to read
-/// from, and is responsible for the timeout.
+/// The download of a list. The caller sets the holders, which are the nodes to read from, and is
+/// responsible for the timeout.
 #[derive(Debug)]
 pub struct Download {
     node: NodeId,
-    /// The file to read, or a piece of it. A piece is treated as a file without a hash.
-    pub address: FileAddress,
-    wanted: Wanted,
-    /// Bytes to read.
-    pub length: u64,
+    ranges: Vec<StoredRange>,
+    /// The position in `spans` for each range.
+    span_of: Vec<usize>,
+    spans: Vec<Span>,
+    /// The spans that were requested, and of which a range is still to be read.
+    open: BTreeMap<usize, OpenSpan>,
     supply: Supply,
-    /// `None` until it has arrived. A piece has none: only its length can be verified.
-    outline: Option<Outline>,
-    outline_bytes: Vec<u8>,
-    /// Verified blocks that were not taken yet.
-    blocks: BTreeMap<u64, Frame>,
-    /// The next block to take.
+    /// The position of the current range, and its next block to take.
+    current: usize,
     next: u64,
-    /// The last block that was requested from `supply`.
-    requested: Option<u64>,
-    /// True if the bytes may come from damaged copies, because the caller verifies them.
-    pub allows_damage: bool,
+    /// True once `seek` has returned a range.
+    is_begun: bool,
+    /// The blocks that the supply has got as its list, and that the caller has not come to.
+    ahead: BTreeMap<SpanBlock, u64>,
+    ahead_size: u64,
+    /// The block that follows those.
+    unlisted: SpanBlock,
+    /// True if a ticket waits for the next block.
+    is_asked: bool,
+    /// The last ticket, and the last one for an earlier range.
+    ticket: u64,
+    earlier_ticket: u64,
     /// The holder that sent the last block.
     pub sender: Option<PeerId>,
-    tickets: u64,
-    /// Requests to send.
-    outgoing: Vec<(PeerId, Vec<u8>)>,
+    /// The unanswered requests by their numbers, and the numbers of those that are to be sent.
+    requests: BTreeMap<u64, OpenRequest>,
+    outgoing: Vec<u64>,
     failure: Option<FetchError>,
 }
 
+/// The position of a span, and a block of it.
+type SpanBlock = (usize, u64);
+
+#[derive(Debug, Default)]
+struct OpenSpan {
+    /// `None` until it has arrived. Only a whole file has one.
+    outline: Option<Outline>,
+    outline_bytes: Vec<u8>,
+    /// The blocks that have arrived, and were not taken yet.
+    blocks: BTreeMap<u64, Frame>,
+    allows_damage: bool,
+    /// The length of its file, if that ends too early.
+    short_length: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct OpenRequest {
+    span: usize,
+    to: PeerId,
+    request: FileRequest,
+}
+
+/// The id under which the supply knows the span at this position.
+fn alias_of(span: usize) -> FileId {
+    FileId((span as u128).to_le_bytes())
+}
+
+fn span_named(alias: FileId) -> usize {
+    u128::from_le_bytes(alias.0) as usize
+}
+
 impl Download {
-    /// Creates the download of a whole file. Its requests carry the node id `node`, and are
-    /// numbered from `first_request`.
+    /// Creates a download whose requests carry the node id `node`, and are numbered from
+    /// `first_request`.
+    pub fn new(node: NodeId, first_request: u64, ranges: Vec<StoredRange>) -> Self {
+        let (spans, span_of) = plan(&ranges);
+        Self {
+            node,
+            ranges,
+            span_of,
+            spans,
+            open: BTreeMap::new(),
+            supply: Supply::new(first_request, SupplySettings::default()),
+            current: 0,
+            next: 0,
+            is_begun: false,
+            ahead: BTreeMap::new(),
+            ahead_size: 0,
+            unlisted: (0, 0),
+            is_asked: false,
+            ticket: 0,
+            earlier_ticket: 0,
+            sender: None,
+            requests: BTreeMap::new(),
+            outgoing: Vec::new(),
+            failure: None,
+        }
+    }
+
+    /// Like `new`, for one whole file.
     pub fn of_file(node: NodeId, first_request: u64, hash: Hash, length: u64) -> Self {
         Self::new(
             node,
             first_request,
-            FileAddress {
-                file: FileId::of(hash),
-                piece: None,
-            },
-            Some(hash),
-            length,
+            vec![StoredRange::of_file(hash, length)],
         )
     }
 
-    /// Like `of_file`, for `length` bytes of a file from `offset` on.
+    /// Like `new`, for `length` bytes of a file from `offset` on.
     pub fn of_piece(
         node: NodeId,
         first_request: u64,
         file: FileId,
         (offset, length): (u64, u64),
     ) -> Self {
-        Self::new(
-            node,
-            first_request,
-            FileAddress {
-                file,
-                piece: Some((offset, length)),
-            },
-            None,
+        let range = StoredRange {
+            file,
+            offset,
             length,
-        )
+            check: RangeCheck::Holder,
+        };
+        Self::new(node, first_request, vec![range])
     }
 
-    fn new(
-        node: NodeId,
-        first_request: u64,
-        address: FileAddress,
-        hash: Option<Hash>,
-        length: u64,
-    ) -> Self {
-        Self {
-            node,
-            address,
-            wanted: Wanted {
-                file: address.file,
-                hash,
-                length: Some(length),
-            },
-            length,
-            supply: Supply::new(first_request, SupplySettings::default()),
-            outline: None,
-            outline_bytes: Vec::new(),
-            blocks: BTreeMap::new(),
-            next: 0,
-            requested: None,
-            allows_damage: false,
-            sender: None,
-            tickets: 0,
-            outgoing: Vec::new(),
-            failure: None,
-        }
+    /// The address of the current range, which at first is the first one. An empty list has none,
+    /// and allows only `seek`.
+    pub fn address(&self) -> FileAddress {
+        self.ranges[self.current].address()
     }
 
-    /// Bytes taken or skipped so far.
+    /// Bytes of the current range.
+    pub fn length(&self) -> u64 {
+        self.ranges[self.current].length
+    }
+
+    /// Bytes of the current range that were taken or skipped.
     pub fn position(&self) -> u64 {
-        (self.next * BLOCK).min(self.length)
+        self.next.saturating_mul(BLOCK).min(self.length())
     }
 
+    /// True once all of the current range was taken.
     pub fn is_complete(&self) -> bool {
-        self.next == blocks(self.length)
+        self.next == blocks(self.length())
+    }
+
+    /// Goes on to the first range of the list that equals this one and was not begun. Returns false
+    /// if there is none.
+    pub fn seek(&mut self, range: &StoredRange, now: Instant) -> bool {
+        let first = self.current + usize::from(self.is_begun);
+        let Some(distance) = self.ranges[first..].iter().position(|it| it == range) else {
+            return false;
+        };
+
+        while self.current < first + distance {
+            self.advance(now);
+        }
+        self.is_begun = true;
+        true
+    }
+
+    fn advance(&mut self, now: Instant) {
+        let span = self.span();
+        if self.spans[span].last == self.current {
+            self.close(span, now);
+        }
+
+        self.current += 1;
+        self.next = 0;
+        self.is_asked = false;
+        self.earlier_ticket = self.ticket;
+        self.failure = None;
     }
 
     /// Sets the nodes to read from, in order of preference, with their names for error messages.
-    /// Requests the outline if it has not arrived.
+    /// Requests the outline of the current range if it lacks one.
     pub fn set_holders(&mut self, holders: &[(PeerId, String)], now: Instant) {
         self.step(SupplyEvent::Holders(holders), None, now);
-        if self.outline.is_none() {
-            self.ask(
-                NeededData::Range {
-                    offset: 0,
-                    length: 0,
-                },
-                now,
-            );
+        if self.ranges[self.current].hash().is_some() && !self.has_outline() {
+            self.ask(0, 0, now);
         }
     }
 
-    /// Returns the next block if it has arrived. Otherwise requests it and the blocks after it.
+    /// Returns the next block of the current range if it has arrived. Requests it otherwise, and in
+    /// any case the blocks after it.
     pub fn next_block(&mut self, now: Instant) -> Option<Frame> {
         if self.is_complete() {
             return None;
         }
-        if self.requested != Some(self.next) {
-            self.requested = Some(self.next);
-            self.ask(
-                NeededData::Range {
-                    offset: self.next * BLOCK,
-                    length: BLOCK,
-                },
-                now,
-            );
+        self.list_ahead(now);
+
+        let block = self.take_block();
+        if block.is_some() {
+            self.next += 1;
+            self.is_asked = false;
+        } else if !self.is_asked {
+            self.is_asked = true;
+            self.ask(self.next * BLOCK, BLOCK, now);
         }
-        let block = self.blocks.remove(&self.next)?;
-        self.next += 1;
-        Some(block)
+        block
     }
 
     /// True once blocks of a whole file can be skipped.
     pub fn has_outline(&self) -> bool {
-        self.outline.is_some()
+        self.outline().is_some()
     }
 
     /// Skips the next block if the caller already has it, that is, if `block` is its correct
     /// content. Returns whether it was skipped.
     pub fn skip(&mut self, block: &[u8]) -> bool {
         let is_right = self
-            .outline
-            .as_ref()
+            .outline()
             .is_some_and(|outline| outline.holds(self.next, block));
         self.next += u64::from(is_right);
         is_right
+    }
+
+    /// Lets the current range come from a damaged copy. Returns false if it may not, or did already.
+    pub fn allow_damage(&mut self, now: Instant) -> bool {
+        let span = self.span();
+        let open = self.open.entry(span).or_default();
+        if open.allows_damage || self.spans[span].range.check != RangeCheck::Caller {
+            return false;
+        }
+
+        open.allows_damage = true;
+        let file = alias_of(span);
+        self.step(SupplyEvent::Renewed { file }, None, now);
+        true
     }
 
     /// Sends requests, and handles the messages that arrive until `deadline`. Returns false if no
@@ -183,7 +264,7 @@ impl Download {
         deadline: Instant,
     ) -> Result<bool, FetchError> {
         self.check()?;
-        for (to, frame) in self.take_requests() {
+        for (to, frame) in self.frames(|peer| endpoint.is_encrypted(peer)) {
             // A lost request is repeated.
             let _ = endpoint.send(to, frame);
         }
@@ -213,7 +294,12 @@ impl Download {
 
     /// The requests to send now, each with its receiver.
     pub fn take_requests(&mut self) -> Vec<(PeerId, Vec<u8>)> {
-        std::mem::take(&mut self.outgoing)
+        self.frames(|_| false)
+    }
+
+    /// Sends the unanswered requests again, because the caller may have dropped their answers.
+    pub fn repeat_requests(&mut self) {
+        self.outgoing = self.requests.keys().copied().collect();
     }
 
     /// Handles one message with all its frames.
@@ -232,26 +318,32 @@ impl Download {
         payload: Frame,
         now: Instant,
     ) {
-        if let (ToClient::FileResponse(response, _), Some((offset, length))) =
-            (&mut message, self.address.piece)
-        {
-            let file = response.file_uuid;
-            let file_length = response.file_length;
-            let is_within = offset
-                .checked_add(length)
-                .is_some_and(|end| end <= file_length);
-            if file == self.address.file && response.status == 0 && !is_within {
-                self.failure = Some(FetchError::OutOfRange {
-                    address: self.address,
-                    file_length,
-                });
+        let number = message.request();
+        let Some(sent) = self.requests.get(&number).filter(|sent| sent.to == from) else {
+            return;
+        };
+        let span = sent.span;
+        let range = self.spans[span].range;
+
+        if let ToClient::FileResponse(response, _) = &mut message {
+            if response.file_uuid != range.file {
                 return;
             }
+            response.file_uuid = alias_of(span);
 
-            response.offset = response.offset.wrapping_sub(offset);
-            response.file_length = length;
+            if range.hash().is_none() && response.status == 0 {
+                let end = range.offset.checked_add(range.length);
+                if end.is_none_or(|end| end > response.file_length) {
+                    self.close(span, now);
+                    self.open.entry(span).or_default().short_length = Some(response.file_length);
+                    return;
+                }
+                response.offset = response.offset.wrapping_sub(range.offset);
+                response.file_length = range.length;
+            }
         }
 
+        self.requests.remove(&number);
         let event = SupplyEvent::Received {
             from,
             message: &message,
@@ -266,8 +358,15 @@ impl Download {
     }
 
     /// Fails if no holder can send the next block. The download can continue after this, with other
-    /// holders.
+    /// holders or with the next range.
     pub fn check(&mut self) -> Result<(), FetchError> {
+        let open = self.open.get(&self.span());
+        if let Some(file_length) = open.and_then(|open| open.short_length) {
+            return Err(FetchError::OutOfRange {
+                address: self.address(),
+                file_length,
+            });
+        }
         self.failure.take().map_or(Ok(()), Err)
     }
 
@@ -275,55 +374,131 @@ impl Download {
         self.supply.next_deadline()
     }
 
-    fn ask(&mut self, need: NeededData, now: Instant) {
-        self.tickets += 1;
-        let ticket = SupplyTicket(self.tickets);
-        let wanted = self.wanted;
-        self.step(
-            SupplyEvent::Asked {
-                ticket,
-                wanted,
-                need,
-                timeout: Duration::MAX,
-            },
-            None,
-            now,
-        );
+    /// The position of the current range's span.
+    fn span(&self) -> usize {
+        self.span_of[self.current]
+    }
+
+    fn outline(&self) -> Option<&Outline> {
+        self.open.get(&self.span())?.outline.as_ref()
+    }
+
+    fn wanted(&self, span: usize) -> Wanted {
+        Wanted {
+            file: alias_of(span),
+            hash: None,
+            length: Some(self.spans[span].range.length),
+        }
+    }
+
+    fn take_block(&mut self) -> Option<Frame> {
+        let position = self.span();
+        let span = self.spans[position];
+        let range = self.ranges[self.current];
+        let blocks = &mut self.open.get_mut(&position)?.blocks;
+        if span.range == range && span.last == self.current {
+            return blocks.remove(&self.next);
+        }
+
+        // A span of several ranges has one block.
+        let start = (range.offset - span.range.offset) as usize;
+        let bytes = &blocks.get(&0)?[start..start + range.length as usize];
+        Some(bytes.to_vec().into())
+    }
+
+    /// Gives the supply the blocks up to `AHEAD_MAX` beyond the next one.
+    fn list_ahead(&mut self, now: Instant) {
+        let next = (self.span(), self.next);
+        while let Some(first) = self.ahead.first_entry().filter(|it| *it.key() < next) {
+            self.ahead_size -= first.remove();
+        }
+        self.unlisted = self.unlisted.max(next);
+
+        let mut list = Vec::new();
+        while self.ahead_size < AHEAD_MAX && self.unlisted.0 < self.spans.len() {
+            let (span, block) = self.unlisted;
+            let offset = block * BLOCK;
+            let rest = self.spans[span].range.length - offset;
+            let length = rest.min(BLOCK);
+            list.push(WantedRange {
+                wanted: self.wanted(span),
+                offset,
+                length,
+            });
+
+            self.ahead.insert(self.unlisted, length.max(BLOCK_SIZE_MIN));
+            self.ahead_size += length.max(BLOCK_SIZE_MIN);
+            self.unlisted = if rest > BLOCK {
+                (span, block + 1)
+            } else {
+                (span + 1, 0)
+            };
+        }
+
+        if !list.is_empty() {
+            self.step(SupplyEvent::Listed(list), None, now);
+        }
+    }
+
+    /// Waits for bytes of the current range's span.
+    fn ask(&mut self, offset: u64, length: u64, now: Instant) {
+        self.ticket += 1;
+        let event = SupplyEvent::Asked {
+            ticket: SupplyTicket(self.ticket),
+            wanted: self.wanted(self.span()),
+            need: NeededData::Range { offset, length },
+            timeout: Duration::MAX,
+        };
+        self.step(event, None, now);
+    }
+
+    fn close(&mut self, span: usize, now: Instant) {
+        let file = alias_of(span);
+        self.step(SupplyEvent::Forgotten { file }, None, now);
+
+        self.open.remove(&span);
+        self.requests.retain(|_, sent| sent.span != span);
+        if self.unlisted.0 == span {
+            self.unlisted = (span + 1, 0);
+        }
+    }
+
+    fn frames(&mut self, is_compressed: impl Fn(PeerId) -> bool) -> Vec<(PeerId, Vec<u8>)> {
+        let mut frames = Vec::new();
+        for number in self.outgoing.drain(..) {
+            if let Some(sent) = self.requests.get(&number) {
+                let request = FileRequest {
+                    accepts_compressed: is_compressed(sent.to),
+                    ..sent.request
+                };
+                frames.push((sent.to, request.frame(self.node, &[])));
+            }
+        }
+        frames
     }
 
     fn step(&mut self, event: SupplyEvent<'_>, mut payload: Option<Frame>, now: Instant) {
         let mut actions = Vec::new();
         self.supply.step(event, now, &mut actions);
+
         for action in actions {
             match action {
-                SupplyAction::Send { to, request } => {
-                    let begin = self.address.piece.map_or(0, |(offset, _)| offset);
-                    let part = if self.allows_damage {
-                        FilePart::Damaged as u32
-                    } else {
-                        request.part
-                    };
-                    let request = FileRequest {
-                        offset: request.offset.saturating_add(begin),
-                        part,
-                        ..request
-                    };
-                    self.outgoing.push((to, request.frame(self.node, &[])));
-                }
-                SupplyAction::Start { work, task, .. } => {
-                    let outcome = self.perform(task, &mut payload);
+                SupplyAction::Send { to, request } => self.queue_request(to, request),
+                SupplyAction::Start { work, file, task } => {
+                    let outcome = self.perform(span_named(file), task, &mut payload);
                     self.step(SupplyEvent::Done { work, outcome }, None, now);
                 }
-                SupplyAction::Append { offset, .. } => {
-                    self.outline_bytes.truncate(offset as usize);
-                    self.outline_bytes
-                        .extend_from_slice(payload.as_deref().unwrap_or_default());
+                SupplyAction::Append { file, offset } => {
+                    let outline = &mut self.open.entry(span_named(file)).or_default().outline_bytes;
+                    outline.truncate(offset as usize);
+                    outline.extend_from_slice(payload.as_deref().unwrap_or_default());
                 }
-                SupplyAction::Fail { why, .. } => {
-                    self.failure = Some(why);
-                    self.requested = None;
+                SupplyAction::Fail { ticket, why } if ticket.0 > self.earlier_ticket => {
+                    self.failure = Some(why.at(self.address()));
+                    self.is_asked = false;
                 }
-                SupplyAction::Answer { .. }
+                SupplyAction::Fail { .. }
+                | SupplyAction::Answer { .. }
                 | SupplyAction::Distrust { .. }
                 | SupplyAction::Rest { .. }
                 | SupplyAction::Close { .. } => {}
@@ -331,39 +506,55 @@ impl Download {
         }
     }
 
-    fn perform(&mut self, task: SupplyTask, payload: &mut Option<Frame>) -> Outcome {
+    /// Turns a request for a span into one for its file.
+    fn queue_request(&mut self, to: PeerId, mut request: FileRequest) {
+        let span = span_named(request.file_uuid);
+        let range = self.spans[span].range;
+
+        request.file_uuid = range.file;
+        request.offset = request.offset.saturating_add(range.offset);
+        request.is_checked = range.check == RangeCheck::Holder;
+        if self.open.get(&span).is_some_and(|open| open.allows_damage) {
+            request.part = FilePart::Damaged as u32;
+        }
+
+        let sent = OpenRequest { span, to, request };
+        self.requests.insert(request.request, sent);
+        self.outgoing.push(request.request);
+    }
+
+    fn perform(&mut self, span: usize, task: SupplyTask, payload: &mut Option<Frame>) -> Outcome {
+        let range = self.spans[span].range;
+        let open = self.open.entry(span).or_default();
         let decode =
-            |bytes| Outline::decode(bytes, self.length, Expected::Hash(self.wanted.hash?)).ok();
+            |bytes| Outline::decode(bytes, range.length, Expected::Hash(range.hash()?)).ok();
 
         let is_right = match task {
             SupplyTask::Open(_) => {
                 // A file of one block has an empty outline.
-                self.outline = self.outline.take().or_else(|| decode(&[]));
+                open.outline = open.outline.take().or_else(|| decode(&[]));
                 let state = |block| {
-                    if self.blocks.contains_key(&block) {
+                    if open.blocks.contains_key(&block) {
                         BlockState::Held
                     } else {
                         BlockState::Absent
                     }
                 };
-                let has_outline = self.outline.is_some() || self.address.piece.is_some();
                 return Outcome::Opened {
-                    blocks: (0..blocks(self.length)).map(state).collect(),
-                    has_outline,
+                    blocks: (0..blocks(range.length)).map(state).collect(),
+                    has_outline: open.outline.is_some() || range.hash().is_none(),
                 };
             }
             SupplyTask::Outline { .. } => {
-                self.outline = decode(&self.outline_bytes);
-                self.outline.is_some()
+                open.outline = decode(&open.outline_bytes);
+                open.outline.is_some()
             }
             SupplyTask::Fill { block, from } => {
                 let bytes = payload.take().expect("a fill follows a received block");
-                let is_right = self
-                    .outline
-                    .as_ref()
-                    .is_none_or(|outline| outline.holds(block, &bytes));
+                let outline = open.outline.as_ref();
+                let is_right = outline.is_none_or(|outline| outline.holds(block, &bytes));
                 if is_right {
-                    self.blocks.insert(block, bytes);
+                    open.blocks.insert(block, bytes);
                     self.sender = Some(from);
                 }
                 is_right
@@ -379,16 +570,22 @@ impl Download {
     }
 }
 
-/// Removes and returns the payload of a message: the frames after the first.
+/// Removes the frames of a message after the first, and returns their content. One that cannot be
+/// decompressed is empty, and so has the wrong size.
 pub fn take_payload(frames: &mut Vec<Frame>) -> Frame {
-    if frames.len() == 2 {
-        return frames.pop().expect("there are two");
-    }
     // An empty answer may omit its payload frame.
-    Frame::from(
-        frames
-            .drain(1..)
-            .flat_map(|frame| frame.to_vec())
-            .collect::<Vec<u8>>(),
-    )
+    let payload = if frames.len() == 2 {
+        frames.pop().expect("there are two")
+    } else {
+        let parts = frames.drain(1..).flat_map(|frame| frame.to_vec());
+        parts.collect::<Vec<u8>>().into()
+    };
+
+    match ToClient::decode(&frames[0]) {
+        Ok(ToClient::FileResponse(response, _)) if response.plain_length > 0 => {
+            let plain = decompress(&payload, response.plain_length.into());
+            plain.unwrap_or_default().into()
+        }
+        Ok(_) | Err(_) => payload,
+    }
 }

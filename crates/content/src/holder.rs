@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use node::{Certificate, Clock, Endpoint, EndpointConfig, EndpointError, Frame, Frames, PeerClass};
+use node::{Certificate, Clock, Endpoint, EndpointConfig, EndpointError, Frame, PeerClass};
 use wire::record::{NodeRecord, StoredFile};
 use wire::{
     BootNonce, ClientKey, Duration, FileAddress, FileClass, FileId, FixedPart, Hash, HaveRequest,
     Instant, NodeId, NodeState, PeerId, Role, ToClient,
 };
 
-use crate::{Download, FetchError, Put, PutAction, PutContent, PutError, Source, upload_number};
+use crate::{Download, FetchError, Put, PutContent, PutError, Source, upload_number};
 
 /// Messages received per turn.
 const MESSAGES_PER_TURN_MAX: usize = 32;
@@ -135,14 +135,14 @@ impl Holder {
         download.set_holders(&[(self.peer, "the storage node".into())], self.clock.now());
         while !download.is_complete() {
             if let Some(bytes) = download.next_block(self.clock.now()) {
-                let what = download.address.to_string();
+                let what = download.address().to_string();
                 to(&bytes).map_err(|error| FetchError::Local {
                     what,
                     why: error.to_string(),
                 })?;
             } else if deadline <= self.clock.now() {
                 return Err(FetchError::Deadline {
-                    address: download.address,
+                    address: download.address(),
                     held: download.position(),
                 });
             } else {
@@ -258,18 +258,7 @@ impl Holder {
         loop {
             let deadline = put.progressed_at().unwrap_or(start) + timeout;
             let now = self.clock.now();
-            for action in put.actions(now) {
-                let frames = match action {
-                    PutAction::Send { frame } => Frames::from(frame),
-                    PutAction::SendBlock {
-                        frame,
-                        offset,
-                        length,
-                    } => [frame, source.read(offset, length)?].into(),
-                };
-                // A message that cannot be sent is repeated after its timeout.
-                let _ = self.endpoint.send(self.peer, frames);
-            }
+            put.send(source, &mut self.endpoint, self.peer, now)?;
 
             if let Some(receipts) = put.receipts() {
                 let file = FileId::of(hash);

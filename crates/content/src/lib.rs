@@ -6,6 +6,7 @@
 
 mod beneath;
 mod compose;
+mod compression;
 mod download;
 mod hash;
 mod holder;
@@ -22,7 +23,8 @@ pub mod view;
 
 pub use beneath::{DirectoryEntry, DirectoryHandle};
 pub use compose::{ComposeTree, PlacedResult, compose_tree};
-pub use download::{Download, take_payload};
+pub use compression::decompress;
+pub use download::{Download, RangeCheck, StoredRange, take_payload};
 pub use hash::{Expected, Hasher, hash_bytes, hash_file};
 pub use holder::{Holder, HolderAddress, Holders, LocalIdentity};
 pub use outline::{Outline, OutlineError, OutlineHasher, blocks, outline_file, outline_size};
@@ -41,6 +43,9 @@ pub use store::{
 };
 pub use supply::{
     FetchError, Fetching, NeededData, Outcome, Supply, SupplyAction, SupplyEvent, SupplySettings,
-    SupplyTask, SupplyTaskId, SupplyTicket, Wanted,
+    SupplyTask, SupplyTaskId, SupplyTicket, Wanted, WantedRange,
 };
-pub use tree::{WriteTree, entry_path, finish_entry, time as entry_time, write_entry, write_tree};
+pub use tree::{
+    WriteTree, entry_path, finish_entry, ranges_of_tree, time as entry_time, write_entry,
+    write_tree,
+};

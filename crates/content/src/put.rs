@@ -4,12 +4,15 @@
 //! under the same upload number: the grant reports how many bytes the receiver has. Committing a
 //! stored file again succeeds, so if a receipt is lost, only the commit has to be repeated.
 
+use node::{Endpoint, Frames};
 use wire::limit::BLOCK_SIZE;
 use wire::record::Receipt;
 use wire::{
-    Duration, ErrorCode, FileClass, FixedPart, Hash, Instant, Kind, NodeId, PutBegin, PutBlock,
-    PutCommit, Reader, ToClient,
+    Duration, ErrorCode, FileClass, FixedPart, Hash, Instant, Kind, NodeId, PeerId, PutBegin,
+    PutBlock, PutCommit, Reader, ToClient,
 };
+
+use crate::compression::compress;
 
 mod error;
 mod source;
@@ -84,6 +87,8 @@ pub struct Put {
     is_restarted: bool,
     /// The receiver has responded, so it has verified its copy if `is_checked` demanded that.
     has_response: bool,
+    /// As in the receiver's last grant.
+    accepts_compressed: bool,
     receipts: Vec<Receipt>,
 }
 
@@ -103,6 +108,7 @@ impl Put {
             is_repeating: false,
             is_restarted: false,
             has_response: false,
+            accepts_compressed: false,
             receipts: Vec::new(),
         }
     }
@@ -174,6 +180,36 @@ impl Put {
         }
     }
 
+    /// Performs the actions that are due, with the content of `source`.
+    pub fn send(
+        &mut self,
+        source: &mut Source,
+        endpoint: &mut Endpoint,
+        to: PeerId,
+        now: Instant,
+    ) -> Result<(), PutError> {
+        for action in self.actions(now) {
+            let frames = match action {
+                PutAction::Send { frame } => Frames::from(frame),
+                PutAction::SendBlock {
+                    frame,
+                    offset,
+                    length,
+                } => {
+                    let block = source.read(offset, length)?;
+                    let is_tried = self.accepts_compressed && endpoint.is_encrypted(to);
+                    match is_tried.then(|| compress(&block)).flatten() {
+                        Some(compressed) => [self.block(offset, length as u32), compressed].into(),
+                        None => [frame, block].into(),
+                    }
+                }
+            };
+            // A message that cannot be sent is repeated after its timeout.
+            let _ = endpoint.send(to, frames);
+        }
+        Ok(())
+    }
+
     /// Processes one message; those of other transfers are ignored.
     pub fn receive(&mut self, message: &ToClient<'_>, now: Instant) -> Result<(), PutError> {
         match message {
@@ -181,6 +217,7 @@ impl Put {
                 if grant.upload == self.upload && self.state == PutState::Beginning =>
             {
                 self.has_response = true;
+                self.accepts_compressed = grant.accepts_compressed;
                 if grant.exists {
                     self.held = self.content.length;
                     self.progressed_at = Some(now);
@@ -339,14 +376,8 @@ impl Put {
             if self.sent + length > window_end {
                 break;
             }
-            let fixed = PutBlock {
-                upload: self.upload,
-                offset: self.sent,
-                ..PutBlock::DEFAULT
-            };
-            let frame = fixed.frame(self.sender, &[]);
             actions.push(PutAction::SendBlock {
-                frame,
+                frame: self.block(self.sent, 0),
                 offset: self.sent,
                 length: length as usize,
             });
@@ -356,6 +387,16 @@ impl Put {
             self.deadline = Some(now + ANSWER_TIMEOUT);
         }
         actions
+    }
+
+    fn block(&self, offset: u64, plain_length: u32) -> Vec<u8> {
+        let fixed = PutBlock {
+            upload: self.upload,
+            offset,
+            plain_length,
+            ..PutBlock::DEFAULT
+        };
+        fixed.frame(self.sender, &[])
     }
 
     fn begin(&self) -> Vec<u8> {

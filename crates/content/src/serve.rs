@@ -15,6 +15,7 @@ use wire::{
     ErrorCode, FileId, FilePart, FileRequest, FileResponse, FixedPart, JobId, Kind, NodeId,
 };
 
+use crate::compression::compress;
 use crate::{Outline, Store, StoreError, outline_size};
 
 /// Headers of at least this size have both offset and length. A shorter one is the bare form.
@@ -29,6 +30,9 @@ pub struct Ask {
     pub range: AskRange,
     /// True if a part may come from a damaged copy, because the receiver verifies it.
     pub allows_damage: bool,
+    /// True if a part has to be verified here, because the receiver cannot.
+    pub is_checked: bool,
+    pub accepts_compressed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +69,8 @@ impl From<StoreError> for ServeRefusal {
 pub struct Served {
     pub file_length: u64,
     pub frames: Vec<Frame>,
+    /// See `FileResponse::plain_length`.
+    pub plain_length: u32,
 }
 
 impl Ask {
@@ -86,6 +92,8 @@ impl Ask {
             request: request.request,
             range,
             allows_damage: part == FilePart::Damaged as u32,
+            is_checked: request.is_checked,
+            accepts_compressed: request.accepts_compressed,
         }
     }
 
@@ -102,8 +110,9 @@ impl Ask {
 
     /// Builds the `file_response` header. The bare form gets the 49 bytes of the original protocol;
     /// other requests get all fields.
-    pub fn response(&self, sender: NodeId, file_length: u64) -> Vec<u8> {
+    pub fn response(&self, sender: NodeId, file_length: u64, plain_length: u32) -> Vec<u8> {
         let fixed = FileResponse {
+            plain_length,
             file_uuid: self.file,
             file_length,
             request: self.request,
@@ -138,13 +147,34 @@ impl Ask {
     /// can be answered.
     pub fn at_hand(&self, store: &Store) -> Result<(), StoreError> {
         store.sealed(self.file)?;
+        let outline = || match store.kept_outline(self.file) {
+            Err(StoreError::OutlineUnknown(file)) => Err(StoreError::Unchecked(file)),
+            kept => kept,
+        };
+
         match self.range {
+            AskRange::Part { offset, .. } if self.is_checked => {
+                self.check_blocks(&*store.map(self.file)?, &outline()?, offset)
+            }
             AskRange::Whole | AskRange::Part { .. } | AskRange::Unknown { .. } => Ok(()),
-            AskRange::Outline { .. } => match store.kept_outline(self.file) {
-                Err(StoreError::OutlineUnknown(file)) => Err(StoreError::Unchecked(file)),
-                kept => kept.map(|_| ()),
-            },
+            AskRange::Outline { .. } => outline().map(drop),
         }
+    }
+
+    /// Verifies the blocks that the requested part lies in.
+    fn check_blocks(&self, file: &Mmap, outline: &Outline, offset: u64) -> Result<(), StoreError> {
+        let block_size = BLOCK_SIZE as u64;
+        let length = file.len() as u64;
+        let end = offset.saturating_add(self.size_max()).min(length);
+
+        for block in offset / block_size..end.div_ceil(block_size) {
+            let start = block * block_size;
+            let bytes = &file[start as usize..length.min(start + block_size) as usize];
+            if !outline.holds(block, bytes) {
+                return Err(StoreError::Unchecked(self.file));
+            }
+        }
+        Ok(())
     }
 
     /// Reads the requested data. The pages are loaded here, on the caller's thread: a page fault on
@@ -185,6 +215,7 @@ impl Ask {
                 return Ok(Served {
                     file_length,
                     frames,
+                    plain_length: 0,
                 });
             }
             AskRange::Unknown { part } => {
@@ -199,10 +230,20 @@ impl Ask {
             }
         };
 
-        Ok(Served {
+        let length = range.end - range.start;
+        let mut served = Served {
             file_length,
-            frames: frames(store.map(self.file)?, range.start, range.end - range.start),
-        })
+            frames: frames(store.map(self.file)?, range.start, length),
+            plain_length: 0,
+        };
+        if self.accepts_compressed
+            && self.range != AskRange::Whole
+            && let Some(compressed) = compress(&served.frames[0])
+        {
+            served.frames = vec![compressed.into()];
+            served.plain_length = length as u32;
+        }
+        Ok(served)
     }
 
     /// Reads the requested range of a file that is held in memory. The bare form is refused.
@@ -239,6 +280,7 @@ impl Ask {
         Ok(Served {
             file_length,
             frames: vec![Frame::Bytes(bytes)],
+            plain_length: 0,
         })
     }
 
@@ -268,7 +310,8 @@ impl Ask {
     pub fn answer(&self, store: &Store, sender: NodeId) -> Frames {
         match self.read(store) {
             Ok(served) => {
-                let mut frames = vec![Frame::from(self.response(sender, served.file_length))];
+                let response = self.response(sender, served.file_length, served.plain_length);
+                let mut frames = vec![Frame::from(response)];
                 frames.extend(served.frames);
                 Frames(frames)
             }

@@ -5,7 +5,7 @@
 //! performs its I/O. The driver requests data with a *ticket*, which is later answered or failed.
 //!
 //! Blocks that a ticket waits for come first, then those that a sequential reader will need next,
-//! then files that are fetched whole. Requests for the same block are merged. A holder that does
+//! then listed ranges, then files that are fetched whole. Requests for the same block are merged. A holder that does
 //! not answer is skipped, and wrong data is requested from another holder; a ticket fails at once
 //! if every holder sent wrong data or refused the request, otherwise at its deadline. Payloads do
 //! not pass through here: the driver verifies and writes them.
@@ -27,6 +27,7 @@ mod failure;
 mod holders;
 mod incoming;
 mod invariant;
+mod list;
 mod request;
 mod response;
 mod ticket;
@@ -35,7 +36,7 @@ mod work;
 pub use error::FetchError;
 pub use event::{
     Fetching, NeededData, Outcome, SupplyAction, SupplyEvent, SupplySettings, SupplyTask,
-    SupplyTaskId, SupplyTicket, Wanted,
+    SupplyTaskId, SupplyTicket, Wanted, WantedRange,
 };
 use exclusion::{Exclusions, Part, Reason};
 use holders::HolderViews;
@@ -85,6 +86,8 @@ struct PendingWork {
     /// `None` if the file was closed or restarted since: the outcome is ignored.
     file: Option<FileId>,
     task: SupplyTask,
+    /// Bytes of the block that it verifies; `None` if it is another task.
+    block_length: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -109,6 +112,8 @@ pub struct Supply {
     metadata_queue: VecDeque<FileId>,
     /// Queued blocks for each `Priority`.
     block_queues: [VecDeque<(FileId, u64)>; 2],
+    /// Blocks of listed ranges. Those that their files no longer list are skipped.
+    listed: VecDeque<(FileId, u64)>,
     /// Files to fetch whole, the smallest first.
     whole: BTreeSet<(u64, FileId)>,
     /// Current limit of blocks in flight, adapted to the holders' response time.
@@ -128,6 +133,9 @@ const FAST_RESPONSE: Duration = Duration::from_millis(300);
 const SLOW_RESPONSE: Duration = Duration::from_secs(1);
 const WINDOW_MIN: usize = 2;
 const WINDOW_FIRST: usize = 4;
+/// A request takes at least so many bytes of the window. Small files fill a link too, but not the
+/// queue of their holder.
+const REQUEST_SIZE_MIN: u64 = BLOCK / 8;
 /// Extra blocks that waiting reads may have in flight beyond the window, so that prefetching never
 /// delays them.
 const DEMAND_EXTRA: usize = 4;
@@ -160,6 +168,7 @@ impl Supply {
             works: BTreeMap::new(),
             metadata_queue: VecDeque::new(),
             block_queues: [VecDeque::new(), VecDeque::new()],
+            listed: VecDeque::new(),
             whole: BTreeSet::new(),
             window: WINDOW_FIRST.min(settings.blocks_in_flight_max),
             window_halved_before: 0,
@@ -193,6 +202,7 @@ impl Supply {
                     self.raise_fetching(wanted.file, how);
                 }
             }
+            SupplyEvent::Listed(ranges) => self.on_listed(&ranges),
             SupplyEvent::Forgotten { file } => {
                 self.fail_all(file, &local_error(file, "no longer needed"));
                 self.close(file);
@@ -234,6 +244,7 @@ impl Supply {
             .map(|request| self.timeout_of(request));
         let is_anything_queued = !(self.metadata_queue.is_empty()
             && self.block_queues.iter().all(VecDeque::is_empty)
+            && self.listed.is_empty()
             && self.whole.is_empty());
         let holders = is_anything_queued
             .then(|| self.holders.next_deadline())

@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use wire::tree::{Entry, EntryKind, EntryTime, PACK_SIZE_MAX, Tree, TreeFile};
 
-use crate::{DirectoryEntry, DirectoryHandle, hash_bytes};
+use crate::{DirectoryEntry, DirectoryHandle, StoredRange, hash_bytes};
 
 /// Reads and writes the files of a tree for [`write_tree`].
 pub trait WriteTree {
@@ -51,9 +51,36 @@ pub fn write_tree<B: AsRef<[u8]>, W: WriteTree>(
         root,
         shown,
     };
-    let files = destination.create_entries(to)?;
-    destination.write_files(files, to)?;
+    destination.create_entries(to)?;
+    destination.write_files(to)?;
     destination.finish_directories(to)
+}
+
+/// What [`write_tree`] reads, in its order: a range for each call of `read_pack` or `write_large`.
+pub fn ranges_of_tree<B: AsRef<[u8]>>(tree: &Tree<B>) -> Vec<StoredRange> {
+    let mut ranges = Vec::new();
+    let mut pack_position = None;
+    for (stored, at) in stored_entries(tree) {
+        let entry = &tree.entries()[at];
+        let file = &tree.files()[stored as usize];
+
+        if !is_packed(entry, file) {
+            ranges.push(StoredRange::of_entry(entry, file));
+        } else if pack_position.replace(stored) != Some(stored) {
+            ranges.push(StoredRange::of_file(file.hash, file.length.get()));
+        }
+    }
+    ranges
+}
+
+/// For each file that has bytes: the position of its stored file, and that of its entry. Sorted.
+fn stored_entries<B: AsRef<[u8]>>(tree: &Tree<B>) -> Vec<(u32, usize)> {
+    let mut files = Vec::new();
+    for (at, entry) in tree.entries().iter().enumerate() {
+        files.extend(entry.place().map(|(stored, _)| (stored, at)));
+    }
+    files.sort_unstable();
+    files
 }
 
 /// A tree, and the directory into which it is written.
@@ -67,13 +94,10 @@ struct Destination<'a, B> {
 }
 
 impl<B: AsRef<[u8]>> Destination<'_, B> {
-    /// Creates directories, links and empty files. Returns the other files, each as the position of
-    /// its stored file and that of its entry.
-    fn create_entries<W: WriteTree>(&self, to: &mut W) -> Result<Vec<(u32, usize)>, W::Error> {
-        let mut files = Vec::new();
+    /// Creates directories, links and empty files.
+    fn create_entries<W: WriteTree>(&self, to: &mut W) -> Result<(), W::Error> {
         for (at, entry) in self.tree.entries().iter().enumerate().skip(1) {
-            if let (EntryKind::File, Some((stored, _))) = (entry.kind(), entry.place()) {
-                files.push((stored, at));
+            if entry.place().is_some() {
                 continue;
             }
 
@@ -84,31 +108,24 @@ impl<B: AsRef<[u8]>> Destination<'_, B> {
             });
             written.map_err(|error| self.failed(to, at, error))?;
         }
-        Ok(files)
+        Ok(())
     }
 
-    /// Writes the files that `create_entries` has returned, pack by pack.
-    fn write_files<W: WriteTree>(
-        &self,
-        mut files: Vec<(u32, usize)>,
-        to: &mut W,
-    ) -> Result<(), W::Error> {
-        files.sort_unstable();
-
+    /// Writes the other files, pack by pack.
+    fn write_files<W: WriteTree>(&self, to: &mut W) -> Result<(), W::Error> {
         let mut pack = Vec::new();
         let mut pack_position = None;
-        for (stored, at) in files {
+        for (stored, at) in stored_entries(self.tree) {
             let entry = &self.tree.entries()[at];
             let file = &self.tree.files()[stored as usize];
             let place = self.place(at).map_err(|error| self.failed(to, at, error))?;
-            if entry.length() == file.length.get() || file.length.get() > PACK_SIZE_MAX {
+            if !is_packed(entry, file) {
                 to.write_large(file, entry, &place, &self.path_from(self.shown, at))?;
                 continue;
             }
 
-            if pack_position != Some(stored) {
+            if pack_position.replace(stored) != Some(stored) {
                 pack = to.read_pack(file)?;
-                pack_position = Some(stored);
             }
             verified_piece(&pack, entry)
                 .and_then(|bytes| to.write_piece(bytes, entry, &place))
@@ -153,6 +170,11 @@ impl<B: AsRef<[u8]>> Destination<'_, B> {
     fn failed<W: WriteTree>(&self, to: &W, at: usize, error: io::Error) -> W::Error {
         to.failed(&self.path_from(self.shown, at), error)
     }
+}
+
+/// True if an entry is a part of a stored file that is small enough to be read at once.
+fn is_packed(entry: &Entry, file: &TreeFile) -> bool {
+    entry.length() != file.length.get() && file.length.get() <= PACK_SIZE_MAX
 }
 
 /// The content of an entry in its pack. Fails if it does not have the entry's hash.

@@ -219,6 +219,39 @@ impl<B: AsRef<[u8]>> View<B> {
         })
     }
 
+    /// The topmost directories that one layer describes completely: it has stored all that is below
+    /// them, and no other layer can add to that.
+    pub fn whole_directories(&self, layer: usize) -> Vec<LayerEntry> {
+        let Layer { tree, parents } = &self.layers[layer];
+        let entries = tree.entries();
+
+        let mut are_stored = vec![true; entries.len()];
+        for (position, entry) in entries.iter().enumerate().rev() {
+            if entry.state() != EntryState::Present || !are_stored[position] {
+                are_stored[position] = false;
+                are_stored[parents[position] as usize] = false;
+            }
+        }
+
+        let mut whole = Vec::new();
+        let mut open = Vec::from_iter(self.find(Path::new("/")).node().map(|root| (root, 0)));
+        while let Some((directory, position)) = open.pop() {
+            let at = LayerEntry { layer, position };
+            if are_stored[position] && directory.all[0] == at {
+                whole.push(at);
+                continue;
+            }
+
+            for child in tree.children(&entries[position]) {
+                if entries[child].kind() == EntryKind::Directory {
+                    let node = self.child(&directory, tree.name(&entries[child])).node();
+                    open.extend(node.map(|node| (node, child)));
+                }
+            }
+        }
+        whole
+    }
+
     /// Follows the links in an absolute path as far as the view knows them, and removes `.` and
     /// `..`. `aliases` has the real paths of directories that are reached through other links.
     pub fn resolve(&self, path: &Path, aliases: &BTreeMap<&Path, &Path>) -> PathBuf {

@@ -1,8 +1,12 @@
 //! Tests of downloads into memory, from nodes that send correct data, send wrong data, or lack the
 //! file.
 
-use content::{Download, FetchError, OutlineHasher, hash_bytes};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use content::{Download, FetchError, OutlineHasher, RangeCheck, StoredRange, hash_bytes};
 use node::Frame;
+use proptest::prelude::*;
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::{
     ErrorCode, FileId, FilePart, FileResponse, FixedPart, Instant, JobId, Kind, Message, NodeId,
@@ -40,13 +44,22 @@ enum Holder {
 
 /// Answers all requests, and returns the requested ranges of the file.
 fn answer(download: &mut Download, content: &[u8], holders: [Holder; 2]) -> Ranges {
+    answer_from(download, |_| Some(content), holders)
+}
+
+/// Like `answer`, for holders of several files.
+fn answer_from<'a>(
+    download: &mut Download,
+    content_of: impl Fn(FileId) -> Option<&'a [u8]>,
+    holders: [Holder; 2],
+) -> Ranges {
     let mut ranges = Vec::new();
     for (to, frame) in download.take_requests() {
         let Ok(Message::FileRequest(asked, _)) = Message::decode(&frame) else {
             panic!("{frame:?}")
         };
         let holder = holders[to.0 as usize - 1];
-        if holder == Holder::Empty {
+        let Some(content) = content_of(asked.file_uuid).filter(|_| holder != Holder::Empty) else {
             let refusal = error_frame(
                 THEM,
                 ErrorCode::FileUnknown,
@@ -57,7 +70,7 @@ fn answer(download: &mut Download, content: &[u8], holders: [Holder; 2]) -> Rang
             );
             download.receive(to, vec![refusal.into()], NOW);
             continue;
-        }
+        };
 
         let offset = asked.offset;
         let file_length = content.len() as u64;
@@ -70,17 +83,17 @@ fn answer(download: &mut Download, content: &[u8], holders: [Holder; 2]) -> Rang
             ..FileResponse::DEFAULT
         };
         let mut outline = OutlineHasher::default();
-        let mut source = content.to_vec();
+        let mut source = Cow::from(content);
         if asked.part == FilePart::Outline as u32 {
             fixed.is_outline = true;
             outline.update(content);
-            source = outline.finish().encode();
+            source = outline.finish().encode().into();
         } else {
             ranges.push((offset, asked.length));
         }
 
         let end = (offset + asked.length).min(source.len() as u64);
-        let mut payload = source[offset as usize..end as usize].to_vec();
+        let mut payload = source[offset.min(end) as usize..end as usize].to_vec();
         if holder == Holder::Wrong && asked.part != FilePart::Outline as u32 {
             payload[0] ^= 1;
         }
@@ -100,7 +113,7 @@ fn read(
     while !download.is_complete() {
         while let Some(block) = download.next_block(NOW) {
             read.extend_from_slice(&block);
-            assert!(download.position() <= download.length);
+            assert!(download.position() <= download.length());
         }
         ranges.extend(answer(download, content, holders));
         download.check()?;
@@ -212,4 +225,134 @@ fn an_answer_may_omit_an_empty_payload_or_split_a_long_one() {
         (&*content::take_payload(&mut frames), frames.len()),
         (&b"abc"[..], 1)
     );
+}
+
+/// Files on one honest holder, which counts the round trips and the requests.
+struct Shelf {
+    files: BTreeMap<FileId, Vec<u8>>,
+    trips: usize,
+    requests: usize,
+}
+
+impl Shelf {
+    /// Also returns the range of each file.
+    fn with_lengths(lengths: impl IntoIterator<Item = usize>) -> (Self, Vec<StoredRange>) {
+        let mut files = BTreeMap::new();
+        let mut ranges = Vec::new();
+        for (position, length) in lengths.into_iter().enumerate() {
+            let content = [&position.to_le_bytes()[..], &bytes(length)].concat();
+            let range = StoredRange::of_file(hash_bytes(&content), content.len() as u64);
+            files.insert(range.file, content);
+            ranges.push(range);
+        }
+
+        let shelf = Self {
+            files,
+            trips: 0,
+            requests: 0,
+        };
+        (shelf, ranges)
+    }
+
+    fn read(&mut self, list: &mut Download, range: &StoredRange) -> Result<Vec<u8>, FetchError> {
+        assert!(list.seek(range, NOW));
+
+        let mut read = Vec::new();
+        while !list.is_complete() {
+            if let Some(block) = list.next_block(NOW) {
+                read.extend_from_slice(&block);
+                continue;
+            }
+            list.check()?;
+
+            let content_of = |file| self.files.get(&file).map(Vec::as_slice);
+            self.requests += answer_from(list, content_of, [Holder::Honest; 2]).len();
+            self.trips += 1;
+            assert!(self.trips < 1_000, "it makes no progress");
+        }
+        Ok(read)
+    }
+
+    fn expected(&self, range: &StoredRange) -> Option<&[u8]> {
+        let end = range.offset + range.length;
+        self.files
+            .get(&range.file)?
+            .get(range.offset as usize..end as usize)
+    }
+
+    fn expect_all(&mut self, ranges: &[StoredRange]) {
+        let mut list = list_of(ranges);
+        for range in ranges {
+            let read = self.read(&mut list, range).expect("it is there");
+            assert!(Some(&read[..]) == self.expected(range), "{range:?}");
+        }
+    }
+}
+
+fn list_of(ranges: &[StoredRange]) -> Download {
+    let mut list = Download::new(ME, 100, ranges.to_vec());
+    list.set_holders(&[named(A)], NOW);
+    list
+}
+
+fn piece_of(whole: StoredRange, offset: u64, length: u64) -> StoredRange {
+    StoredRange {
+        offset,
+        length,
+        check: RangeCheck::Holder,
+        ..whole
+    }
+}
+
+#[test]
+fn a_list_of_small_files_takes_few_round_trips() {
+    let (mut shelf, files) = Shelf::with_lengths([100; 2_000]);
+    shelf.expect_all(&files);
+    assert!(shelf.trips <= 20, "{}", shelf.trips);
+}
+
+#[test]
+fn neighbouring_pieces_share_a_request_even_if_the_list_alternates_between_files() {
+    let (mut shelf, files) = Shelf::with_lengths([100_000; 3]);
+    let piece = |at: u64| piece_of(files[at as usize % 3], at / 3 * 100, 10);
+
+    shelf.expect_all(&Vec::from_iter((0..3_000).map(piece)));
+    assert_eq!((shelf.trips, shelf.requests), (1, 3));
+}
+
+/// The position of a file, a piece of it unless it is wanted whole, and whether it is read.
+type ListItem = (usize, Option<(u64, u64)>, bool);
+
+fn list_item() -> impl Strategy<Value = ListItem> {
+    let size = || prop_oneof![3 => 1..5_000_u64, 1 => 1..2 * MIB as u64];
+    let piece = prop::option::weighted(0.8, (size(), size()));
+    (0..4_usize, piece, prop::bool::weighted(0.8))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_list_returns_the_right_bytes_whatever_else_is_skipped_or_missing(
+        items in prop::collection::vec(list_item(), 1..30),
+    ) {
+        let (mut shelf, files) = Shelf::with_lengths([20_000, 20_000, MIB, 2 * MIB + 3]);
+        shelf.files.remove(&files[0].file);
+        let range_of = |&(file, piece, _): &ListItem| match piece {
+            Some((offset, length)) => piece_of(files[file], offset, length),
+            None => files[file],
+        };
+        let ranges = Vec::from_iter(items.iter().map(range_of));
+
+        let mut list = list_of(&ranges);
+        for range in items.iter().filter(|(.., is_read)| *is_read).map(range_of) {
+            let read = shelf.read(&mut list, &range);
+            if let Err(FetchError::OutOfRange { .. }) = read {
+                let mut neighbours = ranges.iter().filter(|other| other.file == range.file);
+                prop_assert!(neighbours.any(|other| shelf.expected(other).is_none()));
+                continue;
+            }
+            prop_assert!(read.as_deref().ok() == shelf.expected(&range), "{range:?}");
+        }
+    }
 }

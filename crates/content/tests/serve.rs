@@ -1,5 +1,8 @@
 //! Tests of the responses to `file_request`.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
 use content::{Ask, Expected, Outline, Store, hash_bytes, outline_size};
 use wire::limit::MIB;
 use wire::{ErrorCode, FileId, FilePart, FileRequest, FixedPart, Message, NodeId, ToClient};
@@ -120,4 +123,33 @@ fn invalid_requests_are_refused_with_a_reason() {
     )
     .expect_err("unknown");
     assert_eq!(none.0, ErrorCode::FileUnknown);
+}
+
+#[test]
+fn a_piece_that_the_reader_cannot_verify_is_not_sent_from_a_damaged_block() {
+    let (_dir, store, file) = a_store(&bytes(2 * MIB));
+    let at_hand = |offset, is_checked| {
+        let request = FileRequest {
+            file_uuid: file,
+            offset,
+            length: 10,
+            is_checked,
+            ..FileRequest::DEFAULT
+        };
+        let frame = request.frame(NODE, &[]);
+        let Ok(Message::FileRequest(request, _)) = Message::decode(&frame) else {
+            panic!("not a file_request")
+        };
+        Ask::of(&request).at_hand(&store).is_ok()
+    };
+
+    // A failing disk changes neither the length nor the time.
+    let path = store.path(file).expect("stored");
+    let copy = File::options().write(true).open(path).expect("opened");
+    let modified = copy.metadata().and_then(|it| it.modified());
+    copy.write_all_at(b"damage", 100).expect("written");
+    copy.set_modified(modified.expect("a time")).expect("set");
+
+    assert!(at_hand(0, false) && at_hand(MIB as u64, true));
+    assert!(!at_hand(0, true) && !at_hand(MIB as u64 - 1, true));
 }

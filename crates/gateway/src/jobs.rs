@@ -443,6 +443,7 @@ fn write_results(
 
     let mut archive = tar::Builder::new(writer);
     while let Some(page) = pages.next(connection)? {
+        let mut list = connection.result_list(&page);
         for result in page {
             let entry = &result.entry;
             let path = Path::new(OsStr::from_bytes(&result.path));
@@ -465,13 +466,13 @@ fn write_results(
                 }
                 EntryKind::File if entry.length <= SMALL_SIZE_MAX => {
                     let mut content = Vec::new();
-                    connection.read_result(&result, &mut content)?;
+                    connection.read_result(&mut list, &result, &mut content)?;
                     archive.append_data(&mut header, path, &content[..])
                 }
                 EntryKind::File => {
                     let mut content = content::temporary_file()
                         .map_err(|error| Problem::internal(error.to_string()))?;
-                    connection.read_result(&result, &mut content)?;
+                    connection.read_result(&mut list, &result, &mut content)?;
                     content.rewind().map_err(failed)?;
                     archive.append_data(&mut header, path, content)
                 }

@@ -359,6 +359,13 @@ impl Endpoint {
             .is_some_and(|dealer| dealer.is_connected)
     }
 
+    /// True if an outgoing connection is encrypted.
+    pub fn is_encrypted(&self, peer: PeerId) -> bool {
+        let dealer = self.dealers.get(&peer);
+        let address = dealer.and_then(|dealer| SocketAddress::parse(&dealer.address).ok());
+        address.is_some_and(|address| address.protection == Protection::Curve)
+    }
+
     /// The outgoing TCP connections that are transferring a large message. A peer behind a slow
     /// link appears silent until the message is complete, but is not lost. Call this after each
     /// `wait`.

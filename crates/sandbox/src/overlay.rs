@@ -13,7 +13,8 @@ use crate::path::{PRIVATE, descriptor_path, failed, open_path};
 
 /// The directories of an overlay.
 pub(crate) struct Overlay {
-    pub(crate) lower: PathBuf,
+    /// The topmost is first.
+    pub(crate) lower: Vec<PathBuf>,
     pub(crate) upper: PathBuf,
     /// Used by the kernel. It is on the file system of `upper`.
     pub(crate) work: PathBuf,
@@ -24,7 +25,8 @@ impl Overlay {
         self.clear_mark()?;
 
         // A path with a comma or a colon could not be an option.
-        let lower = open_path(&self.lower)?;
+        let lower = self.lower.iter().map(|path| open_path(path));
+        let lower = lower.collect::<io::Result<Vec<_>>>()?;
         let upper = open_path(&self.upper)?;
         let work = open_path(&self.work)?;
 
@@ -38,7 +40,7 @@ impl Overlay {
         };
         let options = format!(
             "lowerdir={},upperdir={},workdir={},{attributes},index=off,volatile",
-            descriptor_path(&lower),
+            Vec::from_iter(lower.iter().map(descriptor_path)).join(":"),
             descriptor_path(&upper),
             descriptor_path(&work),
         );
@@ -74,8 +76,9 @@ pub fn try_in(directory: &Path) -> io::Result<()> {
     }
     enter_mount_namespace()?;
 
+    let lower = directory.join("lower");
     let overlay = Overlay {
-        lower: directory.join("lower"),
+        lower: vec![lower.clone()],
         upper: directory.join("upper"),
         work: directory.join("work"),
     };
@@ -84,8 +87,8 @@ pub fn try_in(directory: &Path) -> io::Result<()> {
         fs::create_dir(path)?;
     }
     for name in ["changed", "replaced"] {
-        fs::create_dir_all(overlay.lower.join(name))?;
-        fs::write(overlay.lower.join(name).join("file"), "old")?;
+        fs::create_dir_all(lower.join(name))?;
+        fs::write(lower.join(name).join("file"), "old")?;
     }
     overlay.mount(&view)?;
 

@@ -169,6 +169,10 @@ pub struct StartProgram {
     /// The directory below `inputs` that the program sees as `/zg/in`; `None` = `work`.
     #[bilrost(tag(33), encoding(CText))]
     pub work_inputs: Option<CString>,
+    /// Directories that together have the same as `inputs`, and are faster. If there are any, they
+    /// are the lower layers of the overlay, the topmost first.
+    #[bilrost(tag(36), encoding(unpacked<CText>))]
+    pub layers: Vec<CString>,
     /// The home directory in the entry of a user who exists only in the cluster.
     #[bilrost(tag(34), encoding(CText))]
     pub home: Option<CString>,
@@ -468,6 +472,7 @@ mod tests {
                 renewed: vec![string(b"data/a")],
             }),
             machine_overlay: Some(string(b"/w/view/0")),
+            layers: vec![string(b"hollow"), string(b"quiet")],
             work_inputs: Some(string(b"view/home/ann/p")),
             home: Some(string(b"/home/ann")),
             placeholders: Some(PlaceholderOrder {

@@ -143,6 +143,7 @@ pub(crate) struct Sandbox {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct SandboxMounts {
     inputs: Option<CString>,
+    layers: Vec<CString>,
     work_inputs: Option<CString>,
     has_copies: bool,
     program: Option<CString>,
@@ -325,7 +326,7 @@ impl Sandbox {
                 let at = as_path(at.to_bytes());
                 // An earlier start of this run may have failed.
                 remove_overlay(at);
-                self.mount_overlay(inputs, at)?;
+                self.mount_overlay(inputs, &start.layers, at)?;
                 self.machine_overlay = Some(at.to_owned());
             }
             return Ok(());
@@ -341,6 +342,7 @@ impl Sandbox {
         let directory = Path::new(OsStr::from_bytes(start.directory.to_bytes()));
         let mounts = SandboxMounts {
             inputs: start.inputs.clone(),
+            layers: start.layers.clone(),
             work_inputs: start.work_inputs.clone(),
             has_copies: start.copy.is_some(),
             program: start.program_directory.clone(),
@@ -381,7 +383,7 @@ impl Sandbox {
         }
         if let Some(inputs) = &mounts.inputs {
             if !mounts.has_copies {
-                self.mount_overlay(inputs, Path::new(SLOT))?;
+                self.mount_overlay(inputs, &mounts.layers, Path::new(SLOT))?;
                 self.mounted.push(open_path(Path::new(SLOT))?);
             }
             let work = mounts.work_inputs.as_deref().unwrap_or(c"work");
@@ -547,9 +549,15 @@ impl Sandbox {
     }
 
     /// Mounts the slot's directory at a path, as the writable layer above `inputs`.
-    fn mount_overlay(&self, inputs: &CStr, at: &Path) -> io::Result<()> {
+    fn mount_overlay(&self, inputs: &CStr, layers: &[CString], at: &Path) -> io::Result<()> {
+        let on_host = |path: &CStr| as_path(self.host_path(path).to_bytes()).to_owned();
+        let mut lower: Vec<PathBuf> = layers.iter().map(|layer| on_host(layer)).collect();
+        if lower.is_empty() {
+            lower.push(on_host(inputs));
+        }
+
         let overlay = Overlay {
-            lower: as_path(self.host_path(inputs).to_bytes()).to_owned(),
+            lower,
             upper: self.on_host(&self.slot.join("zg")),
             work: self.on_host(&self.slot.join("overlay")),
         };

@@ -184,7 +184,7 @@ impl SimDownload {
     pub fn is_done(&self) -> bool {
         let done = self.inner.is_complete();
         assert!(
-            !done || FileId::of(hash_bytes(&self.bytes)) == self.inner.address.file,
+            !done || FileId::of(hash_bytes(&self.bytes)) == self.inner.address().file,
             "the fetched file is wrong"
         );
         done

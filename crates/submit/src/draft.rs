@@ -17,7 +17,7 @@ use client::request::{Begin, Referents, StoredSource, Text};
 use client::{Connection, GraphDraft, JobRequest, LoadedTable, SentFiles, Staged, Submitted};
 use content::Source;
 use wire::job::CHUNK_FILES_PATH;
-use wire::view::{LAYERS_PATH, ROWS_LAYER_PATH};
+use wire::view::{LAYERS_PATH, ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
 use wire::{FileAddress, limit};
 
 use crate::command::Program;
@@ -25,7 +25,6 @@ use crate::local::{TO_WRITE, absolute_pattern, is_stdin, refuse_url};
 use crate::project::{self, Here, LocalOptions, ProjectPlan};
 use crate::results::PlacedInput;
 use crate::transfer::Import;
-use crate::view::plan::SOFTWARE_LAYER_PATH;
 use crate::view::{UserRules, computer_id};
 use crate::{resume, script};
 
@@ -230,7 +229,7 @@ impl<'a> DraftBuilder<'a> {
             .take_if(|word| rows.names().is_in(&word.0) && !is_stdin(word.as_path()));
         self.replace_single_files(&mut request)?;
 
-        let mut plan = project::plan(&mut request, &rows, &options, &here)?;
+        let mut plan = project::plan(&mut request, &rows, &options, &here, self.notes)?;
         if request.is_cached() && !is_final {
             request.ignores_chunk_numbers = !uses_chunk_numbers(&request, &mut plan);
         }

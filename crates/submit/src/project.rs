@@ -12,7 +12,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use client::report::Failure;
+use client::report::{Failure, Notes};
 use client::request::Text;
 use client::{FileSet, JobRequest};
 use wire::Hash;
@@ -78,6 +78,7 @@ pub(crate) struct JobFiles<'a> {
     pub options: &'a LocalOptions,
     pub chunks: ChunkFiles,
     pub command: CommandPaths,
+    pub notes: &'a dyn Notes,
 }
 
 impl JobFiles<'_> {
@@ -177,6 +178,7 @@ pub fn plan(
     rows: &LocalRows,
     options: &LocalOptions,
     here: &Here,
+    notes: &dyn Notes,
 ) -> Result<ProjectPlan, Failure> {
     let wants_view = options.has_defaults && request.cwd.is_none() && !request.no_input;
     if wants_view && request.image.is_none() && options.rules.is_shared(&here.path) {
@@ -188,6 +190,7 @@ pub fn plan(
         options,
         chunks: ChunkFiles::find(request, rows, options, here)?,
         command: CommandPaths::find(request, rows, options, here, wants_view)?,
+        notes,
     };
     let planned = wants_view.then(|| view::plan::plan(request, &files));
     let mut plan = match planned.transpose()?.flatten() {

@@ -5,6 +5,7 @@
 
 pub mod agent;
 mod answer;
+mod bytecode;
 pub(crate) mod git;
 pub(crate) mod judge;
 mod parts;

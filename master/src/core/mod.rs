@@ -38,6 +38,7 @@ mod presence;
 mod query;
 mod questions;
 mod raft;
+mod read_hints;
 mod reads;
 mod receive;
 mod recovery;
@@ -82,6 +83,7 @@ use peers::MasterPeers;
 use presence::Presence;
 use questions::AnsweringComputers;
 use raft::Raft;
+use read_hints::ReadHints;
 use reads::PendingReads;
 use retention::RetentionClock;
 use snapshots::Snapshots;
@@ -146,6 +148,7 @@ pub struct Core {
     succession: Succession,
     retention: RetentionClock,
     computers: AnsweringComputers,
+    read_hints: ReadHints,
     archiver: Archiver,
     guests: GuestWatch,
     leases: LeaseWatch,
@@ -231,6 +234,7 @@ impl Core {
             succession: Succession::default(),
             retention: RetentionClock::default(),
             computers: AnsweringComputers::default(),
+            read_hints: ReadHints::default(),
             archiver: Archiver::default(),
             guests: GuestWatch::default(),
             leases: LeaseWatch::default(),

@@ -338,7 +338,10 @@ impl Snapshots {
         };
         self.requested_at.insert(raft_id(from), turn.now);
         let (frame, payload) = match ask.read_memory(&offered.bytes, &offered.outline) {
-            Ok(payload) => (ask.response(turn.node, offered.outline.length()), payload),
+            Ok(payload) => (
+                ask.response(turn.node, offered.outline.length(), 0),
+                payload,
+            ),
             Err(refusal) => (ask.refusal(turn.node, &refusal), Vec::new()),
         };
         turn.actions.push(Action::ToMaster {

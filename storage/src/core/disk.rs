@@ -35,6 +35,8 @@ pub enum DiskOrder {
         upload: u64,
         offset: u64,
         length: u64,
+        /// True if the payload has to be decompressed to `length` bytes.
+        is_compressed: bool,
     },
     /// Verify the content of an upload, and make it durable.
     Commit {
@@ -87,7 +89,7 @@ pub enum DiskOutput {
     /// The upload is deleted.
     Aborted,
     /// The content was read. The shell holds the bytes.
-    Read { file_length: u64 },
+    Read { file_length: u64, plain_length: u32 },
     /// One bit per requested file (lowest bit first), set if the file is stored, and the files
     /// found to be damaged.
     Had { bits: Vec<u8>, damaged: Vec<FileId> },

@@ -75,7 +75,7 @@ impl Default for StorageLimits {
             blocks_in_flight_max: 128,
             checks_max: 64,
             read_bytes_max: 512 * MIB as u64,
-            reads_per_peer_max: 64,
+            reads_per_peer_max: 256,
             upload_idle_timeout: Duration::from_secs(120),
             file_size_max: 1 << 44,
             lease: Duration::from_secs(3_600),

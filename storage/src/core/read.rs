@@ -33,8 +33,11 @@ impl Storage {
     pub(super) fn on_read(&mut self, to: PeerId, ask: Ask, result: DiskResult) {
         self.read_bytes -= ask.size_max();
         match result {
-            Ok(DiskOutput::Read { file_length }) => {
-                let frame = ask.response(self.config.node, file_length);
+            Ok(DiskOutput::Read {
+                file_length,
+                plain_length,
+            }) => {
+                let frame = ask.response(self.config.node, file_length, plain_length);
                 self.actions.push(Action::SendContent { to, frame });
             }
             Ok(other) => unreachable!("a read returned {other:?}"),

@@ -212,7 +212,14 @@ impl Storage {
     ) -> Result<(), ServeRefusal> {
         let key = (sender, block.upload);
         let limits = &self.config.limits;
-        if !(1..=BLOCK_SIZE as u64).contains(&payload) {
+        let is_compressed = block.plain_length > 0;
+        let length = if is_compressed {
+            block.plain_length.into()
+        } else {
+            payload
+        };
+        let sizes = 1..=BLOCK_SIZE as u64;
+        if !sizes.contains(&payload) || !sizes.contains(&length) {
             let detail = format!("a block needs 1 to {BLOCK_SIZE} bytes in the second frame");
             return Err(refusal(ErrorCode::InvalidRequest, detail));
         }
@@ -245,7 +252,8 @@ impl Storage {
         let order = DiskOrder::Write {
             upload: number,
             offset: block.offset,
-            length: payload,
+            length,
+            is_compressed,
         };
         self.order(
             PendingOrder::Write {
@@ -474,6 +482,7 @@ impl Storage {
         exists: bool,
     ) {
         let fixed = PutGrant {
+            accepts_compressed: true,
             request,
             upload: key.1,
             contiguous,

@@ -9,6 +9,7 @@
 //! - one thread checks whole files,
 //! - several threads copy files to other nodes.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use std::thread::{self, JoinHandle};
 use content::{Commit, Expected, LocalIdentity, ServeRefusal, Store, StoreError};
 use node::channel::{self, Inbox, Outbox, Receiver, Sender};
 use node::{Bell, Frame};
-use wire::{Duration, FileId, Hash};
+use wire::{Duration, ErrorCode, FileId, Hash};
 
 use super::copier::Copier;
 use crate::core::{DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Sealed};
@@ -287,10 +288,15 @@ fn perform(store: &Store, order: DiskOrder, payload: &[u8]) -> (DiskResult, Vec<
             is_checked,
         } => find_copy(store, hash, is_checked)
             .unwrap_or_else(|| begin(store, upload, length, is_result)),
-        DiskOrder::Write { upload, offset, .. } => store
-            .write(upload, offset, payload)
+        DiskOrder::Write {
+            upload,
+            offset,
+            length,
+            is_compressed,
+        } => plain_block(payload, length, is_compressed)
+            .and_then(|block| Ok(store.write(upload, offset, &block)?))
             .map(|contiguous| DiskOutput::Written { contiguous })
-            .map_err(|error| refused(error.into())),
+            .map_err(refused),
         DiskOrder::Commit { .. } => unreachable!("commits are performed together"),
         DiskOrder::Abort { upload } => {
             store.abort(upload);
@@ -302,6 +308,7 @@ fn perform(store: &Store, order: DiskOrder, payload: &[u8]) -> (DiskResult, Vec<
                 content = served.frames;
                 DiskOutput::Read {
                     file_length: served.file_length,
+                    plain_length: served.plain_length,
                 }
             }),
         },
@@ -324,6 +331,22 @@ fn perform(store: &Store, order: DiskOrder, payload: &[u8]) -> (DiskResult, Vec<
         DiskOrder::Copy { .. } => unreachable!("copiers perform copies"),
     };
     (result, content)
+}
+
+fn plain_block(
+    payload: &[u8],
+    length: u64,
+    is_compressed: bool,
+) -> Result<Cow<'_, [u8]>, ServeRefusal> {
+    if !is_compressed {
+        return Ok(payload.into());
+    }
+
+    let block = content::decompress(payload, length).ok_or_else(|| ServeRefusal {
+        code: ErrorCode::Malformed,
+        detail: format!("the block does not decompress to {length} bytes"),
+    })?;
+    Ok(block.into())
 }
 
 /// Reports which of the files are stored. With `is_read`, their content is checked first.

@@ -352,6 +352,7 @@ fn order_text(order: &DiskOrder) -> String {
             upload,
             offset,
             length,
+            ..
         } => format!("write {upload} {offset}+{length}"),
         DiskOrder::Commit { upload, length, .. } => format!("commit {upload} length {length}"),
         DiskOrder::Abort { upload } => format!("abort {upload}"),

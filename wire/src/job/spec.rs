@@ -285,7 +285,7 @@ pub struct JobInputs {
     /// Jobs whose results are inputs. They cannot be deleted before this job has ended.
     #[bilrost(tag(6), encoding(packed))]
     pub uses: Vec<JobId>,
-    /// Fetch inputs completely before the program starts, however large they are.
+    /// Without effect. Jobs of 0.1.0 may have it, from an option that is gone.
     #[bilrost(7)]
     pub prefetch: bool,
 }

@@ -4,12 +4,12 @@
 //! reads the cache file directly where possible (passthrough). Otherwise the worker reads the bytes
 //! and sends them to the kernel, which caches them.
 
+mod ahead;
 mod asking;
 mod lookup;
+mod read;
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -20,7 +20,10 @@ use content::{BlockState, Cached, FetchError, Fetching, NeededData, Observation,
 use sandbox::{Ancestry, is_ending, origin_of};
 use wire::limit::BLOCK_SIZE;
 use wire::record::InputCounts;
+use wire::view::LayerReads;
 use wire::{FileId, JobId};
+
+pub(super) use read::ReadRequest;
 
 use super::inodes::InodeTable;
 use super::input::Content;
@@ -30,7 +33,7 @@ use super::waiting::WaitingRequests;
 use crate::core::Disturbance;
 use crate::listing::{Listing, StoredReader};
 use crate::lock;
-use crate::supply::{Block, CachePin, FileCache, InputError, Supplied, Supplier};
+use crate::supply::{CachePin, FileCache, InputError, Supplied, Supplier};
 
 /// Time limit for opening a file and for looking up a file by id. It is short because a process
 /// cannot be killed while it waits for either.
@@ -85,6 +88,8 @@ pub(super) struct FileServer<K: Kernel> {
     evictions: AtomicU64,
     /// Locked while results are listed.
     listing: Mutex<()>,
+    /// What each user has read of each environment's layer.
+    reads: Mutex<BTreeMap<(u32, FileId), LayerReads>>,
     counts: Counts,
     pub(super) allows_passthrough: AtomicBool,
     open: Mutex<OpenFiles<K>>,
@@ -154,6 +159,7 @@ impl<K: Kernel> FileServer<K> {
             waiting: WaitingRequests::default(),
             evictions: AtomicU64::new(0),
             listing: Mutex::default(),
+            reads: Mutex::default(),
             counts: Counts::default(),
             allows_passthrough: AtomicBool::new(false),
             open: Mutex::new(OpenFiles::new(0)),
@@ -374,9 +380,11 @@ impl<K: Kernel> FileServer<K> {
                 self.failed(content.file, reader, why.into());
                 return K::fail_open(reply, libc::EIO);
             }
-            return self.open_when_complete(inode, reader, (&content, pin), reply);
+            self.open_when_complete(inode, reader, (&content, pin), reply);
+            return self.note_read(inode, 0, content.length, true);
         }
         if mode == OpenMode::Passthrough {
+            self.note_read(inode, 0, content.length, false);
             match self.register_backing(&mut open_inode, &cached, facts.is_sealed, &reply) {
                 Registration::Done => {}
                 Registration::Rejected => mode = OpenMode::Cached,
@@ -579,126 +587,6 @@ impl<K: Kernel> FileServer<K> {
         }
     }
 
-    pub(super) fn read(
-        self: &Arc<Self>,
-        number: u64,
-        reader: u32,
-        offset: u64,
-        size: u32,
-        mut reply: K::ReadReply,
-    ) {
-        let open_file = lock(&self.open).files.get(&number).cloned();
-        let Some(open_file) = open_file else {
-            return K::fail_read(reply, libc::EBADF);
-        };
-        let left = open_file.content.length.saturating_sub(offset);
-        let size = u64::from(size).min(left) as usize;
-        let Some((cached, observation)) = open_file.cached.as_ref().filter(|_| size > 0) else {
-            return K::read(reply, &[]);
-        };
-        let (content, offset) = (open_file.content, open_file.content.offset + offset);
-        if cached.holds(offset, size as u64) {
-            match self.answer_read(cached, observation, offset, size, None, reply) {
-                Ok(()) => {
-                    if !cached.is_whole() {
-                        self.supplier.touched(content.file, offset, size as u64);
-                    }
-                    return;
-                }
-                // The file was removed or changed since it was opened.
-                Err((back, error)) => {
-                    tracing::debug!(file = %content.file, %error, "a cached file was removed or changed: fetching it again");
-                    reply = back;
-                }
-            }
-        }
-        let server = self.clone();
-        self.close_idle_files_if_evicted();
-        let reply = self
-            .waiting
-            .add(reader, reply, |reply| K::fail_read(reply, libc::EIO));
-        let then = move |answer: Result<Supplied<'_>, &FetchError>| {
-            let Some(reply) = reply.take() else { return };
-            let answer = match answer {
-                Ok(answer) => answer,
-                Err(why) => {
-                    server.failed(content.file, reader, why.into());
-                    return K::fail_read(reply, libc::EIO);
-                }
-            };
-            let handed =
-                match server
-                    .cache
-                    .store()
-                    .cached(content.file, content.hash, content.file_length)
-                {
-                    Ok(cached) => server.answer_read(
-                        &cached,
-                        &cached.observe(),
-                        offset,
-                        size,
-                        answer.recent_block,
-                        reply,
-                    ),
-                    Err(error) => Err((reply, io::Error::other(error))),
-                };
-            if let Err((reply, error)) = handed {
-                server.failed(content.file, reader, InputError::temporary(error));
-                K::fail_read(reply, libc::EIO);
-            }
-        };
-        let need = NeededData::Range {
-            offset,
-            length: size as u64,
-        };
-        self.supplier
-            .request(wanted(&content), need, self.read_timeout, then);
-    }
-
-    /// Answers a read from a recently fetched block or the cache file.
-    fn answer_read(
-        &self,
-        cached: &Cached,
-        observation: &Observation,
-        offset: u64,
-        size: usize,
-        newest: Option<&Arc<Block>>,
-        reply: K::ReadReply,
-    ) -> Result<(), (K::ReadReply, io::Error)> {
-        let covering = newest
-            .is_none()
-            .then(|| self.supplier.recent_block(cached.file, offset))
-            .flatten();
-        let found = newest
-            .or(covering.as_ref())
-            .and_then(|block| Some((block, block.covers(offset, size)?)));
-        if let Some((block, bytes)) = found {
-            K::read(reply, bytes);
-            if block.offset + block.bytes.len() as u64 == offset + size as u64 {
-                self.supplier.free_block(block);
-            }
-        } else {
-            let mut buffer = BUFFER.take();
-            // The buffer is reused, and grows to at most 1 MiB, the kernel's largest request.
-            buffer.resize(buffer.len().max(size), 0);
-            let read = cached.read_at(&mut buffer[..size], offset);
-            // Check for changes after reading, because the kernel would cache a wrong answer.
-            let is_changed = observation.was_sealed() && cached.was_touched_since(observation);
-            let read = if is_changed {
-                Err(io::Error::other("the file was changed"))
-            } else {
-                read
-            };
-            if let Err(error) = read {
-                return Err((reply, error));
-            }
-            K::read(reply, &buffer[..size]);
-            BUFFER.set(buffer);
-        }
-        Counts::add(&self.counts.bytes_served, size as u64);
-        Ok(())
-    }
-
     /// Cancels fetching these files unless something needs them.
     pub(super) fn forget(&self, files: &BTreeSet<FileId>) {
         files.iter().for_each(|file| {
@@ -707,11 +595,6 @@ impl<K: Kernel> FileServer<K> {
         });
         self.close_idle_files();
     }
-}
-
-thread_local! {
-    /// A read buffer for each thread.
-    static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
 /// The result of registering a cache file with the kernel.

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! 1 /                    2 by-id/<file uuid>          3 job/<job uuid>/<path of an input>
+//! 4 the root of the quiet mount (`environments.rs`)
 //! ```
 //!
 //! Inputs that programs find in their working directory have paths that begin with `zg/work/`: the
@@ -21,6 +22,7 @@
 //! A directory can have only one parent in the kernel, which would move it back and forth between
 //! the jobs that share it. So the numbers of directories also hold the number of the job's branch.
 
+mod environments;
 mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,18 +30,20 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use content::view::LayerEntry;
-use wire::tree::{Entry, EntryKind, EntryTime};
+use wire::tree::{Entry, EntryKind, EntryState, EntryTime};
 use wire::{FileId, JobId};
 
 use crate::listing::{Listing, PAGE_CHUNKS};
 
 use super::input::{Attr, Content, InputKind, InputTree, PublishedInput};
+pub use environments::HOLLOW_NAME;
 pub use views::MissingEntry;
 use views::ViewInodes;
 
 pub const ROOT: u64 = 1;
 pub const BY_ID: u64 = 2;
 pub const JOBS: u64 = 3;
+pub const ENVIRONMENTS: u64 = 4;
 /// Smaller numbers are reserved.
 const FIRST: u64 = 16;
 /// Bit position of the owner index in the inode numbers passed to the kernel.
@@ -48,8 +52,10 @@ const OWNER_SHIFT: u32 = 48;
 /// Bit position of the branch, and the number of branches. If more jobs are published, some share a
 /// branch.
 const BRANCH_SHIFT: u32 = 38;
-const BRANCHES: u64 = 1 << (OWNER_SHIFT - BRANCH_SHIFT);
+const BRANCHES: u64 = HOLLOW_BIT >> BRANCH_SHIFT;
 const BRANCH_BITS: u64 = (BRANCHES - 1) << BRANCH_SHIFT;
+/// Set in the numbers of the directories below `HOLLOW_NAME`.
+const HOLLOW_BIT: u64 = 1 << (OWNER_SHIFT - 1);
 
 /// Splits a kernel inode number into the bits of its owner and branch, and the inode.
 fn split(inode: u64) -> (u64, u64) {
@@ -150,6 +156,8 @@ struct JobInodes {
     directories: Vec<u64>,
     trees: BTreeSet<u64>,
     files: BTreeSet<FileId>,
+    /// The layers that the quiet mount shows for it.
+    environments: Vec<Arc<InputTree>>,
 }
 
 /// All visible inodes. The numbers of files and trees that are no longer visible are kept for
@@ -163,6 +171,10 @@ pub struct InodeTable {
     /// Inodes of files, by stored file, offset, length, permission bits and modification time.
     files: BTreeMap<(FileId, u64, u64, u32, EntryTime), u64>,
     trees: BTreeMap<FileId, u64>,
+    /// For the inodes of large files: the tree that has shown each last, and its position there.
+    origins: BTreeMap<u64, (u64, usize)>,
+    /// The directory of each environment's layer in the quiet mount.
+    environments: BTreeMap<FileId, u64>,
     jobs: BTreeMap<JobId, JobInodes>,
     views: BTreeMap<JobId, ViewInodes>,
     /// Ids of the users that own inputs. The first one owns the mount's own directories.
@@ -190,6 +202,8 @@ impl InodeTable {
             inodes: BTreeMap::new(),
             files: BTreeMap::new(),
             trees: BTreeMap::new(),
+            origins: BTreeMap::new(),
+            environments: BTreeMap::new(),
             jobs: BTreeMap::new(),
             views: BTreeMap::new(),
             owners: vec![owner],
@@ -215,7 +229,14 @@ impl InodeTable {
         };
 
         let mut own = JobInodes::default();
+        if let Some(base) = base {
+            own.environments.clone_from(&self.jobs[&base].environments);
+        }
         for PublishedInput { path, kind } in inputs {
+            if environments::is_covered(&own.environments, &path) {
+                own.environments.clear();
+            }
+
             let leaf = match kind {
                 InputKind::File {
                     content,
@@ -243,8 +264,13 @@ impl InodeTable {
                     own.directories.push(inode);
                     inode
                 }
-                InputKind::View { view, layers, path } => {
-                    self.add_view(&mut own, view, &layers, &path)
+                InputKind::View {
+                    view,
+                    layers,
+                    path: top,
+                } => {
+                    own.environments = environments::of_view(&layers, &path);
+                    self.add_view(&mut own, view, &layers, &top)
                 }
             };
             *self.descend(&mut root, &path) = PathTree::Inode(leaf);
@@ -253,9 +279,10 @@ impl InodeTable {
         let position = self.owner_index(owner);
         // Its root needs a new number even if nothing was added: the kernel may remember the old
         // one.
-        self.children_of(&mut root);
+        self.children_of(&mut root).remove(HOLLOW_NAME.as_bytes());
         let bits = (position as u64) << OWNER_SHIFT | self.next_branch() << BRANCH_SHIFT;
         own.inode = self.number(root, &mut own.directories) | bits;
+        self.add_environments(&own);
         self.jobs.insert(job, own);
         Ok(())
     }
@@ -446,6 +473,7 @@ impl InodeTable {
                     .get(&job)
                     .map_or(Lookup::Missing, |inodes| self.found(inodes.inode))
             }
+            ENVIRONMENTS => self.lookup_environment(name),
             parent => self.lookup_below(split(parent), name),
         }
     }
@@ -460,10 +488,12 @@ impl InodeTable {
             }
             Some(Target::TreeEntry(inodes, entry)) => {
                 let child = inodes.tree.tree.find(entry, name);
+                let child = child.filter(|child| inodes.is_shown(*child));
                 child.map_or(Lookup::Absent, |child| {
                     self.found(owner | inodes.of_entry(child))
                 })
             }
+            Some(Target::Viewed(view, at)) if view.is_hollow(owner, at) => Lookup::Absent,
             Some(Target::Viewed(view, at)) => match view.lookup(at, name) {
                 Ok(inode) => self.found(owner | inode),
                 Err(other) => other,
@@ -492,7 +522,7 @@ impl InodeTable {
             modified,
             changed: None,
         };
-        if matches!(inode, ROOT | BY_ID | JOBS) {
+        if matches!(inode, ROOT | BY_ID | JOBS | ENVIRONMENTS) {
             return Some(directory);
         }
 
@@ -530,7 +560,7 @@ impl InodeTable {
             attr
         } else {
             Attr {
-                inode: inode & !BRANCH_BITS,
+                inode: inode & !(BRANCH_BITS | HOLLOW_BIT),
                 ..attr
             }
         })
@@ -556,6 +586,22 @@ impl InodeTable {
                 Some(inodes.tree.content(entry))
             }
             _ => None,
+        }
+    }
+
+    /// Returns the tree that stores a file, and the position of its entry there.
+    pub fn origin(&self, inode: u64) -> Option<(Arc<InputTree>, usize)> {
+        let (_, inode) = split(inode);
+        match self.find(inode)? {
+            Target::TreeEntry(inodes, _) => {
+                Some((inodes.tree.clone(), (inode - inodes.base) as usize))
+            }
+            Target::Viewed(view, at) => view.origin(at),
+            Target::File { .. } => {
+                let (base, position) = self.origins.get(&inode)?;
+                Some((self.origin(*base)?.0, *position))
+            }
+            Target::Directory { .. } | Target::Unlisted | Target::Listing(..) => None,
         }
     }
 
@@ -588,7 +634,7 @@ impl InodeTable {
                     .any(|(at, (name, child))| add(at, name, *child));
                 return true;
             }
-            BY_ID => return true,
+            BY_ID | ENVIRONMENTS => return true,
             JOBS => {
                 let mut jobs = self.jobs.iter().enumerate().skip(from);
                 let _ = jobs
@@ -609,7 +655,8 @@ impl InodeTable {
             }
             Some(Target::TreeEntry(inodes, entry)) => {
                 let tree = &inodes.tree.tree;
-                let mut children = tree.children(entry).enumerate().skip(from);
+                let children = tree.children(entry).enumerate().skip(from);
+                let mut children = children.filter(|(_, child)| inodes.is_shown(*child));
                 let _ = children.any(|(at, child)| {
                     add(
                         at,
@@ -626,6 +673,7 @@ impl InodeTable {
                     chunks.any(|at| add(at, listing.name(at as u32).as_bytes(), first + at as u64));
                 true
             }
+            Some(Target::Viewed(view, at)) if view.is_hollow(owner, at) => true,
             Some(Target::Viewed(view, at)) => view.entries(at, from, add),
             Some(Target::File { .. } | Target::Unlisted) | None => false,
         }
@@ -761,7 +809,9 @@ impl InodeTable {
         for at in &tree.large {
             let entry = &tree.tree.entries()[*at as usize];
             let Attr { mode, modified, .. } = tree.attr(entry, 0);
-            large.insert(*at, self.file_inode(tree.content(entry), mode, modified));
+            let inode = self.file_inode(tree.content(entry), mode, modified);
+            large.insert(*at, inode);
+            self.origins.insert(inode, (base, *at as usize));
         }
         if let Some(Inode::Tree { shown, .. }) = self.inodes.get_mut(&base) {
             *shown = Some(TreeInodes { tree, base, large });
@@ -805,6 +855,16 @@ impl InodeTable {
 }
 
 impl TreeInodes {
+    /// False for what only the view can tell about. A layer is listed by itself in the quiet mount.
+    fn is_shown(&self, position: usize) -> bool {
+        let entry = &self.tree.tree.entries()[position];
+        match entry.state() {
+            EntryState::Present => true,
+            EntryState::Pending | EntryState::Passed => entry.kind() == EntryKind::Directory,
+            EntryState::Hidden | EntryState::Denied | EntryState::Changed => false,
+        }
+    }
+
     fn of_entry(&self, entry: usize) -> u64 {
         self.large
             .get(&(entry as u32))

@@ -2,11 +2,15 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
+use content::WantedRange;
+use wire::limit::BLOCK_SIZE;
 use wire::tree::{Entry, EntryKind, EntryTime, PACKED_SIZE_MAX, TreeError};
+use wire::view::{ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
 use wire::{FileId, Hash};
 
+use super::neighbours::Neighbours;
 use super::view::MountedView;
 use crate::listing::Listing;
 
@@ -118,6 +122,31 @@ pub struct InputTree {
     pub(super) tree: wire::tree::Tree<TreeBytes>,
     /// Positions of the entries that are stored as files of their own.
     pub(super) large: Vec<u32>,
+    role: LayerRole,
+    pub(super) neighbours: Mutex<Neighbours>,
+}
+
+/// What a tree is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LayerRole {
+    /// It has one environment, and stays the same from job to job.
+    Environment,
+    /// It has the files of all rows.
+    Rows,
+    Other,
+}
+
+impl LayerRole {
+    /// The role of the input with this path.
+    pub fn of(path: &[u8]) -> Self {
+        if path.starts_with(SOFTWARE_LAYER_PATH) {
+            Self::Environment
+        } else if path == ROWS_LAYER_PATH {
+            Self::Rows
+        } else {
+            Self::Other
+        }
+    }
 }
 
 impl InputTree {
@@ -131,16 +160,51 @@ impl InputTree {
             .iter()
             .enumerate()
             .filter(|(_, entry)| is_large(entry));
-        let large = large.map(|(at, _)| at as u32).collect();
-        Ok(Self { file, tree, large })
+        Ok(Self {
+            file,
+            large: large.map(|(at, _)| at as u32).collect(),
+            role: LayerRole::Other,
+            neighbours: Mutex::new(Neighbours::new(&tree, LayerRole::Other)),
+            tree,
+        })
     }
 
     /// Decodes and checks a layer of a view. Its large files share no inodes with other trees,
     /// because they have times of change.
-    pub fn decode_layer(file: FileId, bytes: TreeBytes) -> Result<Self, TreeError> {
+    pub fn decode_layer(
+        file: FileId,
+        bytes: TreeBytes,
+        role: LayerRole,
+    ) -> Result<Self, TreeError> {
         let tree = wire::tree::Tree::decode_layer(bytes)?;
-        let large = Vec::new();
-        Ok(Self { file, tree, large })
+        Ok(Self {
+            file,
+            large: Vec::new(),
+            role,
+            neighbours: Mutex::new(Neighbours::new(&tree, role)),
+            tree,
+        })
+    }
+
+    pub fn file(&self) -> FileId {
+        self.file
+    }
+
+    pub fn is_environment(&self) -> bool {
+        self.role == LayerRole::Environment
+    }
+
+    /// A block of the stored file at this position. `None` if there is no such block.
+    pub(super) fn block(&self, (position, block): (u32, u32)) -> Option<WantedRange> {
+        let file = self.tree.files().get(position as usize)?;
+        let offset = u64::from(block) * BLOCK_SIZE as u64;
+        let rest = file.length.get().checked_sub(offset)?;
+
+        Some(WantedRange {
+            offset,
+            length: rest.min(BLOCK_SIZE as u64),
+            ..WantedRange::of_file(file.hash, file.length.get())
+        })
     }
 
     pub fn tree(&self) -> &wire::tree::Tree<TreeBytes> {

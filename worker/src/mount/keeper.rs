@@ -16,7 +16,7 @@ use sandbox::namespace::NamespaceFiles;
 use wire::{FileId, JobId, NodeId};
 
 use super::files::FileServer;
-use super::mount_table::{self, remove_directories, unmount_all};
+use super::mount_table::{self, MountKind, remove_directories, unmount_all};
 use super::namespace::MountNamespace;
 use super::session::{FuseConnection, Fuser, NameInvalidator};
 use crate::{lock, subprocess};
@@ -73,11 +73,14 @@ pub enum MountError {
 pub(super) struct CurrentMount {
     /// Counted from 1.
     pub(super) number: u64,
-    /// `poll` reports an error on this descriptor once the kernel has closed the connection.
-    pub(super) device: OwnedFd,
+    /// `poll` reports an error on such a descriptor once the kernel has closed its connection.
+    pub(super) devices: Vec<OwnedFd>,
     pub(super) namespaces: Option<NamespaceFiles>,
     names: NameInvalidator,
 }
+
+/// One for each of `MountKind::ALL`.
+type Connections = Vec<FuseConnection>;
 
 /// Where a file system is mounted, and what removes it if the worker dies.
 enum Place {
@@ -107,7 +110,7 @@ pub(super) struct Keeper {
     current: Arc<Mutex<Option<CurrentMount>>>,
     /// Number of mounts so far.
     mounts: u64,
-    mounted: Option<(FuseConnection, Place)>,
+    mounted: Option<(Connections, Place)>,
 }
 
 impl Keeper {
@@ -128,7 +131,7 @@ impl Keeper {
     }
 
     fn mount_and_watch(&mut self) -> Result<(), MountError> {
-        let (connection, place) = if geteuid().is_root() {
+        let (connections, place) = if geteuid().is_root() {
             self.mount_on_machine()?
         } else {
             self.mount_in_namespace()?
@@ -141,29 +144,33 @@ impl Keeper {
         self.mounts += 1;
         // If the descriptor cannot be cloned, the mount cannot be monitored, so it is reported as
         // absent.
-        *lock(&self.current) = connection.device().ok().map(|device| CurrentMount {
+        let devices: io::Result<_> = connections.iter().map(FuseConnection::device).collect();
+        *lock(&self.current) = devices.ok().map(|devices| CurrentMount {
             number: self.mounts,
-            device,
+            devices,
             namespaces,
-            names: connection.name_invalidator(),
+            names: connections[0].name_invalidator(),
         });
-        self.mounted = Some((connection, place));
+        self.mounted = Some((connections, place));
         Ok(())
     }
 
-    fn mount_in_namespace(&self) -> Result<(FuseConnection, Place), MountError> {
+    fn mount_in_namespace(&self) -> Result<(Connections, Place), MountError> {
         let source = mount_table::source(self.settings.node, self.settings.boot);
-        let (namespace, device) = {
+        let (namespace, devices) = {
             let _gate = lock(&self.settings.gate);
             MountNamespace::create(&self.settings.path(), &source).map_err(MountError::Namespace)?
         };
 
-        let connection = FuseConnection::of_device(device, &self.server);
-        let connection = connection.map_err(MountError::Mount)?;
-        Ok((connection, Place::Namespace(namespace)))
+        let mut connections = Vec::new();
+        for (device, kind) in devices.into_iter().zip(MountKind::ALL) {
+            let connection = FuseConnection::of_device(device, &self.server, kind);
+            connections.push(connection.map_err(MountError::Mount)?);
+        }
+        Ok((connections, Place::Namespace(namespace)))
     }
 
-    fn mount_on_machine(&self) -> Result<(FuseConnection, Place), MountError> {
+    fn mount_on_machine(&self) -> Result<(Connections, Place), MountError> {
         let node = self.settings.node;
         for path in mount_table::unmount_earlier(node).map_err(MountError::Stale)? {
             tracing::warn!(path = %path.display(), "unmounted an earlier mount");
@@ -171,20 +178,33 @@ impl Keeper {
 
         let path = self.settings.path();
         let source = mount_table::source(node, self.settings.boot);
-        let connection = self.connect(&path, &source)?;
-        let watchdog = match self.start_watchdog() {
-            Ok(watchdog) => watchdog,
-            Err(error) => {
-                unmount_all(&path, &source);
-                let _ = connection.join();
-                return Err(MountError::Watchdog(error));
+        let mut connections = Vec::new();
+        let mut start = || {
+            for kind in MountKind::ALL {
+                connections.push(self.connect(&kind.path(&path), &source, kind)?);
             }
+            self.start_watchdog().map_err(MountError::Watchdog)
         };
-        set_readahead(&source);
-        Ok((connection, Place::Machine(watchdog)))
+
+        match start() {
+            Ok(watchdog) => {
+                set_readahead(&source);
+                Ok((connections, Place::Machine(watchdog)))
+            }
+            Err(error) => {
+                self.unmount_from_machine(connections);
+                remove_directories(&path);
+                Err(error)
+            }
+        }
     }
 
-    fn connect(&self, path: &Path, source: &str) -> Result<FuseConnection, MountError> {
+    fn connect(
+        &self,
+        path: &Path,
+        source: &str,
+        kind: MountKind,
+    ) -> Result<FuseConnection, MountError> {
         let mut tries = 0;
         loop {
             let made = fs::DirBuilder::new()
@@ -195,7 +215,7 @@ impl Keeper {
                 path: path.to_owned(),
                 source,
             })?;
-            match FuseConnection::open(path, source, &self.server) {
+            match FuseConnection::open(path, source, &self.server, kind) {
                 Ok(connection) => return Ok(connection),
                 // The watchdog of an earlier process may just have removed the directory.
                 Err(error)
@@ -205,10 +225,7 @@ impl Keeper {
                 {
                     tries += 1
                 }
-                Err(error) => {
-                    remove_directories(path);
-                    return Err(MountError::Mount(error));
-                }
+                Err(error) => return Err(MountError::Mount(error)),
             }
         }
     }
@@ -227,7 +244,7 @@ impl Keeper {
             if self
                 .mounted
                 .as_ref()
-                .is_some_and(|(connection, _)| connection.has_ended())
+                .is_some_and(|(connections, _)| connections.iter().any(FuseConnection::has_ended))
             {
                 tracing::error!("the file system was unmounted by another process: mounting again");
                 self.unmount();
@@ -275,26 +292,31 @@ impl Keeper {
     fn unmount(&mut self) {
         *lock(&self.current) = None;
         // A mount in namespaces ends when the last sandbox in them does.
-        let Some((connection, Place::Machine(watchdog))) = self.mounted.take() else {
+        let Some((connections, Place::Machine(watchdog))) = self.mounted.take() else {
             return;
         };
 
-        let path = self.settings.path();
-        unmount_all(
-            &path,
-            &mount_table::source(self.settings.node, self.settings.boot),
-        );
-        if let Err(error) = connection.join() {
-            tracing::debug!(%error, "the connection of the mount was closed");
-        }
+        self.unmount_from_machine(connections);
         drop(watchdog);
-        remove_directories(&path);
+        remove_directories(&self.settings.path());
+    }
+
+    fn unmount_from_machine(&self, connections: Connections) {
+        let source = mount_table::source(self.settings.node, self.settings.boot);
+        unmount_all(&self.settings.path(), &source);
+
+        for connection in connections {
+            if let Err(error) = connection.join() {
+                tracing::debug!(%error, "the connection of the mount was closed");
+            }
+        }
     }
 }
 
-/// Sets the kernel's readahead for this mount.
+/// Sets the kernel's readahead for the mount of inputs. Of the libraries in the quiet mount, programs
+/// use only some pages.
 fn set_readahead(source: &str) {
-    let set = mount_table::find(source).and_then(|mount| match mount {
+    let set = mount_table::find(source).and_then(|mounts| match mounts.last() {
         Some(mount) => {
             let path = format!("/sys/class/bdi/0:{}/read_ahead_kb", mount.connection);
             fs::write(path, READ_AHEAD_KIB.to_string())

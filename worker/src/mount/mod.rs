@@ -18,8 +18,9 @@ use std::thread;
 use node::channel::{self, Orders};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use sandbox::namespace::NamespaceFiles;
-use wire::JobId;
 use wire::record::InputCounts;
+use wire::view::LayerReads;
+use wire::{FileId, JobId};
 
 use crate::lock;
 use crate::supply::{FileCache, InputError, Supplier};
@@ -31,6 +32,7 @@ mod keeper;
 mod kernel;
 pub mod mount_table;
 mod namespace;
+mod neighbours;
 mod policy;
 mod session;
 mod view;
@@ -38,9 +40,9 @@ mod waiting;
 
 use files::FileServer;
 pub use files::Missed;
-pub use inodes::BaseWithdrawn;
 use inodes::InodeTable;
-pub use input::{Content, InputKind, InputTree, PublishedInput, TreeBytes};
+pub use inodes::{BaseWithdrawn, HOLLOW_NAME};
+pub use input::{Content, InputKind, InputTree, LayerRole, PublishedInput, TreeBytes};
 use keeper::{CurrentMount, Keeper, Withdrawn};
 pub use keeper::{MountError, MountSettings};
 pub use namespace::{FUSE_DEVICE, mount_and_send};
@@ -101,11 +103,10 @@ impl Mount {
     pub fn current(&self) -> Option<u64> {
         let current = lock(&self.current);
         let mount = current.as_ref()?;
-        // The descriptor has an error once the kernel has closed the connection.
-        let events = poll(
-            &mut [PollFd::new(&mount.device, PollFlags::empty())],
-            Some(&Timespec::default()),
-        );
+        // A descriptor has an error once the kernel has closed its connection.
+        let devices = mount.devices.iter();
+        let mut devices = Vec::from_iter(devices.map(|it| PollFd::new(it, PollFlags::empty())));
+        let events = poll(&mut devices, Some(&Timespec::default()));
         (events == Ok(0)).then_some(mount.number)
     }
 
@@ -146,16 +147,36 @@ impl Mount {
     /// Shows the inputs of a job as files of the user `owner`, replacing earlier ones. They are
     /// added to those of `base`, which must stay published meanwhile. Must not be called on the
     /// main loop or on a thread that answers the kernel.
+    ///
+    /// Returns the names in the quiet mount of the layers that complete the job's `HOLLOW_NAME`.
     pub fn publish(
         &self,
         job: JobId,
         owner: u32,
         base: Option<JobId>,
         inputs: Vec<PublishedInput>,
-    ) -> Result<(), BaseWithdrawn> {
+    ) -> Result<Vec<String>, BaseWithdrawn> {
         self.server.inodes_mut().withdraw(job);
         keeper::invalidate_job(&self.current, job);
-        self.server.inodes_mut().publish(job, owner, base, inputs)
+
+        let mut inodes = self.server.inodes_mut();
+        inodes.publish(job, owner, base, inputs)?;
+        Ok(inodes.environments_of(job))
+    }
+
+    /// What the programs of a user have read of an environment's layer since the worker started.
+    pub fn reads(&self, owner: u32, layer: FileId) -> LayerReads {
+        self.server.reads(owner, layer)
+    }
+
+    /// Fetches these blocks of a layer in the background, as far as they fit the cache.
+    pub fn fetch_blocks(&self, layer: &InputTree, read: &LayerReads) {
+        self.server.fetch_blocks(layer, read);
+    }
+
+    /// Number of the files that the cache has evicted so far.
+    pub fn evictions(&self) -> u64 {
+        self.server.evictions()
     }
 
     /// Removes a job from the mount. Returns immediately.

@@ -15,6 +15,28 @@ use wire::NodeId;
 /// Maximum number of stacked mounts to remove. More than this would indicate a bug.
 const STACKED_MAX: usize = 100;
 
+/// A worker has one mount of each kind, with the same source. They come and go together.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MountKind {
+    /// The inputs of jobs.
+    Inputs,
+    /// Environments. The kernel never asks to open a file there, and that can be arranged only for
+    /// a whole mount.
+    Quiet,
+}
+
+impl MountKind {
+    pub const ALL: [Self; 2] = [Self::Inputs, Self::Quiet];
+
+    /// Its path, given that of the mount of inputs.
+    pub fn path(self, inputs: &Path) -> PathBuf {
+        match self {
+            Self::Inputs => inputs.to_owned(),
+            Self::Quiet => inputs.with_file_name("quiet"),
+        }
+    }
+}
+
 /// A mount of a worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkerMount {
@@ -53,9 +75,11 @@ pub fn unmount_earlier(node: NodeId) -> io::Result<Vec<PathBuf>> {
     ))
 }
 
-/// Returns the mount with this source.
-pub fn find(source: &str) -> io::Result<Option<WorkerMount>> {
-    Ok(listed()?.into_iter().find(|mount| mount.source == source))
+/// Returns the mounts with this source, the latest first.
+pub fn find(source: &str) -> io::Result<Vec<WorkerMount>> {
+    let mut mounts = listed()?;
+    mounts.retain(|mount| mount.source == source);
+    Ok(mounts)
 }
 
 /// Unmounts the topmost mount at `path`, even if it is in use.
@@ -69,7 +93,7 @@ pub fn unmount(path: &Path) -> io::Result<()> {
 /// Unmounts all mounts of this source.
 pub fn unmount_all(path: &Path, source: &str) {
     for _ in 0..STACKED_MAX {
-        match find(source) {
+        match find(source).map(|mounts| mounts.into_iter().next()) {
             Ok(None) => return,
             Ok(Some(mount)) => {
                 if let Err(error) = unmount(&mount.path) {
@@ -87,7 +111,8 @@ pub fn unmount_all(path: &Path, source: &str) {
 
 /// Removes the mount's directories, which the next start creates again.
 pub fn remove_directories(path: &Path) {
-    for directory in [Some(path), path.parent()].into_iter().flatten() {
+    let quiet = MountKind::Quiet.path(path);
+    for directory in [path, &quiet].into_iter().chain(path.parent()) {
         let _ = fs::remove_dir(directory);
     }
 }

@@ -27,43 +27,50 @@ use rustix::process::{getgid, getuid};
 use sandbox::namespace::{NamespaceFiles, enter_mount_namespace, enter_user_namespace};
 use sandbox::{c_path, c_string};
 
+use super::mount_table::MountKind;
 use crate::subprocess;
 
 /// The kernel's device for FUSE.
 pub const FUSE_DEVICE: &str = "/dev/fuse";
 
-/// The helper passes the device, the mount's root, and the two namespaces, in this order.
-const FILES: usize = 4;
+const PRIVATE: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
+
+/// The helper passes the device and the root of each mount, and then the two namespaces.
+const FILES: usize = 6;
 const MESSAGE_SIZE: usize = rustix::cmsg_space!(ScmRights(FILES));
 
 /// Keeps a mount and its namespaces alive.
 pub(super) struct MountNamespace {
     path: PathBuf,
-    _root: OwnedFd,
+    _roots: [OwnedFd; 2],
     user: OwnedFd,
     mount: OwnedFd,
 }
 
 impl MountNamespace {
-    /// Mounts at `path` in new namespaces. Also returns the device, from which requests are read.
-    pub(super) fn create(path: &Path, source: &str) -> io::Result<(Self, OwnedFd)> {
+    /// Mounts in new namespaces. Also returns the device of each of `MountKind::ALL`, from which
+    /// requests are read.
+    pub(super) fn create(path: &Path, source: &str) -> io::Result<(Self, [OwnedFd; 2])> {
         let mut builder = fs::DirBuilder::new();
         builder.recursive(true).mode(0o700).create(parent(path))?;
 
         let (socket, other) = UnixStream::pair()?;
         let mut command = subprocess::command("mount");
         subprocess::run(command.arg(path).arg(source).stdin(OwnedFd::from(other)))?;
-        let [device, root, user, mount] = receive(&socket)?;
+        let [device, root, quiet_device, quiet_root, user, mount] = receive(&socket)?;
 
-        remove_tree(path)?;
-        symlink(public_path(&root), path)?;
+        let roots = [root, quiet_root];
+        for (root, kind) in roots.iter().zip(MountKind::ALL) {
+            remove_tree(&kind.path(path))?;
+            symlink(public_path(root), kind.path(path))?;
+        }
         let namespace = Self {
             path: path.to_owned(),
-            _root: root,
+            _roots: roots,
             user,
             mount,
         };
-        Ok((namespace, device))
+        Ok((namespace, [device, quiet_device]))
     }
 
     pub(super) fn files(&self) -> NamespaceFiles {
@@ -77,7 +84,9 @@ impl MountNamespace {
 impl Drop for MountNamespace {
     fn drop(&mut self) {
         // The next mount replaces a link that is left.
-        let _ = fs::remove_file(&self.path);
+        for kind in MountKind::ALL {
+            let _ = fs::remove_file(kind.path(&self.path));
+        }
     }
 }
 
@@ -118,14 +127,32 @@ pub fn mount_and_send(path: &Path, source: &str) -> io::Result<()> {
     enter_user_namespace()?;
     enter_mount_namespace()?;
 
+    // This hides the machine's links, which would be in the way of the mount points.
+    mount("zg", parent(path), "tmpfs", PRIVATE, c"mode=700")?;
+
+    let mut files = Vec::new();
+    for kind in MountKind::ALL {
+        files.extend(mount_at(&kind.path(path), source)?);
+    }
+    for namespace in ["/proc/self/ns/user", "/proc/self/ns/mnt"] {
+        files.push(File::open(namespace)?.into());
+    }
+
+    let files: Vec<_> = files.iter().map(OwnedFd::as_fd).collect();
+    let mut space = [MaybeUninit::uninit(); MESSAGE_SIZE];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(&files));
+    let data = [IoSlice::new(&[0])];
+    sendmsg(io::stdin(), &data, &mut control, SendFlags::empty())?;
+    Ok(())
+}
+
+/// Returns the device and the root of a new mount.
+fn mount_at(path: &Path, source: &str) -> io::Result<[OwnedFd; 2]> {
     // The kernel wants the device to be opened in the namespace of the mount.
     let device = File::options().read(true).write(true).open(FUSE_DEVICE);
     let device =
         device.map_err(|error| io::Error::other(format!("cannot open {FUSE_DEVICE}: {error}")))?;
-
-    // This hides the machine's link, which would be in the way of the mount point.
-    let private = MountFlags::NOSUID | MountFlags::NODEV;
-    mount("zg", parent(path), "tmpfs", private, c"mode=700")?;
     fs::create_dir(path)?;
 
     // `allow_other` would admit only the processes inside the namespace. Without it, all processes
@@ -137,19 +164,10 @@ pub fn mount_and_send(path: &Path, source: &str) -> io::Result<()> {
         getgid().as_raw(),
     );
     let options = c_string(options).expect("it has no NUL");
-    let flags = private | MountFlags::RDONLY | MountFlags::NOATIME;
+    let flags = PRIVATE | MountFlags::RDONLY | MountFlags::NOATIME;
     mount(source, path, "fuse.zg", flags, options.as_c_str())?;
 
     // Nobody answers requests yet, and this way of opening sends none.
     let root = rustix::fs::open(path, OFlags::PATH, Mode::empty())?;
-    let user = File::open("/proc/self/ns/user")?;
-    let mount = File::open("/proc/self/ns/mnt")?;
-    let files = [device.as_fd(), root.as_fd(), user.as_fd(), mount.as_fd()];
-
-    let mut space = [MaybeUninit::uninit(); MESSAGE_SIZE];
-    let mut control = SendAncillaryBuffer::new(&mut space);
-    control.push(SendAncillaryMessage::ScmRights(&files));
-    let data = [IoSlice::new(&[0])];
-    sendmsg(io::stdin(), &data, &mut control, SendFlags::empty())?;
-    Ok(())
+    Ok([device.into(), root])
 }

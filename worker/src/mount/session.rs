@@ -21,10 +21,11 @@ use wire::JobId;
 use wire::limit::MIB;
 use wire::tree::{EntryKind, EntryTime};
 
-use super::files::FileServer;
-use super::inodes::JOBS;
+use super::files::{FileServer, ReadRequest};
+use super::inodes::{ENVIRONMENTS, JOBS, ROOT};
 use super::input::Attr;
 use super::kernel::Kernel;
+use super::mount_table::MountKind;
 
 /// How long the kernel may cache names and attributes. Visible files never change, and removed
 /// names are invalidated explicitly.
@@ -136,6 +137,40 @@ fn file_type(kind: EntryKind) -> FileType {
 /// Request handler of one connection to the kernel.
 struct FuseHandler {
     server: Arc<FileServer<Fuser>>,
+    kind: MountKind,
+    /// True if the kernel stops sending opens once one is refused. Linux 5.1 and later do.
+    can_refuse_opens: bool,
+}
+
+impl FuseHandler {
+    fn new(server: &Arc<FileServer<Fuser>>, kind: MountKind) -> Self {
+        if kind == MountKind::Inputs {
+            server.reset_open_files();
+        }
+        Self {
+            server: server.clone(),
+            kind,
+            can_refuse_opens: false,
+        }
+    }
+
+    /// The number of a directory in the inode table.
+    fn directory(&self, inode: INodeNo) -> INodeNo {
+        if self.kind == MountKind::Quiet && inode.0 == ROOT {
+            INodeNo(ENVIRONMENTS)
+        } else {
+            inode
+        }
+    }
+
+    /// Answers an open in the quiet mount, with the flags that the kernel assumes if it is refused.
+    fn open_quietly(&self, flags: FopenFlags, reply: ReplyOpen) {
+        if self.can_refuse_opens {
+            reply.error(Errno::ENOSYS);
+        } else {
+            reply.opened(FileHandle(0), flags | FopenFlags::FOPEN_KEEP_CACHE);
+        }
+    }
 }
 
 impl Filesystem for FuseHandler {
@@ -151,6 +186,16 @@ impl Filesystem for FuseHandler {
                 tracing::debug!(?capability, "this kernel lacks a FUSE feature");
             }
         }
+        // If the kernel rejects these limits, its defaults work too.
+        let _ = config.set_max_background(BACKGROUND_MAX);
+        let _ = config.set_max_write(MIB as u32);
+
+        if self.kind == MountKind::Quiet {
+            let needed = InitFlags::FUSE_NO_OPEN_SUPPORT | InitFlags::FUSE_NO_OPENDIR_SUPPORT;
+            self.can_refuse_opens = config.capabilities().contains(needed);
+            return Ok(());
+        }
+
         // The kernel allows passthrough only to root.
         let is_supported = geteuid().is_root()
             && config.add_capabilities(InitFlags::FUSE_PASSTHROUGH).is_ok()
@@ -158,13 +203,11 @@ impl Filesystem for FuseHandler {
         self.server
             .allows_passthrough
             .store(is_supported, Ordering::Relaxed);
-        // If the kernel rejects these limits, its defaults work too.
-        let _ = config.set_max_background(BACKGROUND_MAX);
-        let _ = config.set_max_write(MIB as u32);
         Ok(())
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let parent = self.directory(parent);
         self.server
             .lookup(request.pid(), parent.0, name.as_bytes(), reply);
     }
@@ -184,13 +227,16 @@ impl Filesystem for FuseHandler {
     }
 
     fn open(&self, request: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.server.open(inode.0, request.pid(), false, reply);
+        match self.kind {
+            MountKind::Inputs => self.server.open(inode.0, request.pid(), false, reply),
+            MountKind::Quiet => self.open_quietly(FopenFlags::empty(), reply),
+        }
     }
 
     fn read(
         &self,
         request: &Request,
-        _: INodeNo,
+        inode: INodeNo,
         handle: FileHandle,
         offset: u64,
         size: u32,
@@ -198,8 +244,16 @@ impl Filesystem for FuseHandler {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        self.server
-            .read(handle.0, request.pid(), offset, size, reply);
+        let request = ReadRequest {
+            inode: inode.0,
+            reader: request.pid(),
+            offset,
+            size,
+        };
+        match self.kind {
+            MountKind::Inputs => self.server.read(handle.0, request, reply),
+            MountKind::Quiet => self.server.read_unopened(request, reply),
+        }
     }
 
     fn release(
@@ -219,6 +273,10 @@ impl Filesystem for FuseHandler {
     /// Never waits for a listing: an overlay that copies up a directory opens it while it blocks
     /// the renames of its whole disk.
     fn opendir(&self, _: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        if self.kind == MountKind::Quiet {
+            return self.open_quietly(FopenFlags::FOPEN_CACHE_DIR, reply);
+        }
+
         // The kernel may cache listings that never change.
         let flags = if inode.0 <= JOBS {
             FopenFlags::empty()
@@ -236,6 +294,7 @@ impl Filesystem for FuseHandler {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
+        let inode = self.directory(inode);
         let server = self.server.clone();
         let answer = move |listed: Result<(), i32>| {
             let mut add = |next, name: &[u8], attr: &Attr| {
@@ -259,6 +318,7 @@ impl Filesystem for FuseHandler {
         offset: u64,
         mut reply: ReplyDirectoryPlus,
     ) {
+        let inode = self.directory(inode);
         let server = self.server.clone();
         let answer = move |listed: Result<(), i32>| {
             let mut add = |next, name: &[u8], attr: &Attr| {
@@ -302,9 +362,8 @@ impl FuseConnection {
         path: &Path,
         source: &str,
         server: &Arc<FileServer<Fuser>>,
+        kind: MountKind,
     ) -> io::Result<Self> {
-        server.reset_open_files();
-
         let mut config = Config::default();
         config.mount_options = vec![
             MountOption::RO,
@@ -320,20 +379,20 @@ impl FuseConnection {
         config.n_threads = Some(THREADS);
         config.clone_fd = true;
 
-        let server = server.clone();
-        Self::start(Session::new(FuseHandler { server }, path, &config)?)
+        Self::start(Session::new(FuseHandler::new(server, kind), path, &config)?)
     }
 
     /// Serves the mount of a device, which only this user may access.
-    pub(super) fn of_device(device: OwnedFd, server: &Arc<FileServer<Fuser>>) -> io::Result<Self> {
-        server.reset_open_files();
-
+    pub(super) fn of_device(
+        device: OwnedFd,
+        server: &Arc<FileServer<Fuser>>,
+        kind: MountKind,
+    ) -> io::Result<Self> {
         // The threads share the device: older kernels clone it only within its user namespace.
         let mut config = Config::default();
         config.n_threads = Some(THREADS);
 
-        let server = server.clone();
-        let handler = FuseHandler { server };
+        let handler = FuseHandler::new(server, kind);
         Self::start(Session::from_fd(handler, device, SessionACL::All, config)?)
     }
 

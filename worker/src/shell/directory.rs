@@ -252,7 +252,7 @@ pub(super) fn place_of(path: &[u8]) -> Vec<u8> {
 /// The working directory, relative to `ChunkRun::job_files`.
 pub(super) const WORK_PLACE: &[u8] = b"zg/work";
 /// The same for the rest of a view.
-pub(super) const VIEW_PLACE: &[u8] = b"zg/view";
+pub(crate) const VIEW_PLACE: &[u8] = b"zg/view";
 
 /// Maximum number of directory entries visited to estimate the size of a tree. A tree with more is
 /// large anyway.

@@ -7,6 +7,7 @@ pub(super) mod cache;
 pub(super) mod copied_view;
 mod copy_size;
 mod deleted;
+mod fetch_ahead;
 mod input_tree;
 mod keys;
 mod layout;
@@ -15,6 +16,7 @@ mod masters;
 mod mounting;
 mod old_path;
 mod previous;
+mod read_hints;
 mod results;
 mod secrets;
 pub(super) mod stage;
@@ -46,6 +48,7 @@ use crate::supply::Supplier;
 use cache::{Cache, CacheLimits};
 use masters::{MasterQueries, MasterQuestion, OpenQuestions, QuestionInbox};
 use mounting::{Mounted, mount};
+use read_hints::ReadHints;
 use secrets::RecentSecrets;
 use stage::{
     JOB_STAGERS, RUN_STAGERS, StageOrder, StagedFiles, StagedJob, StagingContext, StagingResult,
@@ -120,6 +123,14 @@ impl InputState {
                 .map_err(cannot_start_threads)?;
         }
 
+        let read_hints = match (&masters, &mount) {
+            (Some(masters), Some(mount)) => {
+                let started = ReadHints::start(masters.clone(), mount);
+                Some(started.map_err(cannot_start_threads)?)
+            }
+            _ => None,
+        };
+
         let images = Arc::new(Images::new(
             runtime,
             directory.images(),
@@ -137,6 +148,7 @@ impl InputState {
             mount: mount.clone(),
             storage: storage.clone(),
             masters,
+            read_hints,
             may_learn_storage: has_masters,
             user_rules: UserRules::new(config, config.sandbox),
             timeout: config.stage_timeout,

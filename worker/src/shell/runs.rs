@@ -35,6 +35,7 @@ use super::sweep::Sweeper;
 use super::{Startup, lacks};
 use crate::core::{CoreConfig, JobDetails};
 use crate::mount::Mount;
+use crate::mount::mount_table::MountKind;
 use chunk_run::shows_inputs;
 use environment::BaseEnvironment;
 use gpus::Gpus;
@@ -242,7 +243,9 @@ fn hidden_paths(startup: &Startup<'_>) -> Vec<PathBuf> {
         config.certificate.clone(),
     ]);
     paths.extend(config.certificates_dir.clone());
-    paths.extend(directory.mount.clone());
+    if let Some(mount) = &directory.mount {
+        paths.extend(MountKind::ALL.map(|kind| kind.path(mount)));
+    }
     paths.extend(config.storage_dirs.iter().chain(&config.hidden).cloned());
     // Resolve symbolic links now, because inside the sandbox they may point elsewhere.
     paths

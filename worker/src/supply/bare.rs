@@ -81,11 +81,13 @@ impl BareFiles {
             request,
             range,
             allows_damage: false,
+            is_checked: false,
+            accepts_compressed: false,
         };
         // If the content is too short for the range, the length in the response shows that it is
         // wrong.
         let payload = ask.read_memory(bytes, outline).unwrap_or_default();
-        Some((ask.response(NodeId::NIL, bytes.len() as u64), payload))
+        Some((ask.response(NodeId::NIL, bytes.len() as u64, 0), payload))
     }
 
     fn find(&self, from: PeerId, file: FileId) -> Option<&BareFile> {

@@ -21,6 +21,9 @@ pub trait FileCache: Send + Sync + 'static {
     fn on_filled(&self, cached: &Arc<Cached>, block: u64) -> Vec<(FileId, u64)>;
     /// Number of files that were evicted so far.
     fn evictions(&self) -> u64;
+    /// Bytes that may be fetched before anything reads them. They must not evict each other, nor
+    /// fill the disk.
+    fn room_ahead(&self) -> u64;
     /// Explains the failure of a read if the files that are in use exceed the space of the cache.
     fn overflow(&self) -> Option<String>;
     /// Protects a file from eviction while it is in use. Each call must be matched by a call to

@@ -102,10 +102,9 @@ impl Drop for Mounted {
         }
         // A worker that is killed while mounting leaves these directories behind until its next
         // start.
-        let _ = (
-            fs::remove_dir(self.dir().join("fs")),
-            fs::remove_dir(self.dir()),
-        );
+        for name in ["fs", "quiet", ""] {
+            let _ = fs::remove_dir(self.dir().join(name));
+        }
     }
 }
 

@@ -55,7 +55,6 @@ impl JobRequest {
             chunk_env,
             stdin,
             image,
-            prefetch,
             noop,
             retries,
             retry_wait,
@@ -132,10 +131,7 @@ impl JobRequest {
                 is_shell: shell.is_some(),
                 secrets: secret.into_iter().collect(),
             },
-            inputs: JobInputs {
-                prefetch,
-                ..JobInputs::default()
-            },
+            inputs: JobInputs::default(),
             outputs: JobOutputs {
                 patterns,
                 save_every_ms: save_every.map(|interval| interval.0),
@@ -267,7 +263,7 @@ impl JobRequest {
         } = command;
 
         let JobInputs {
-            prefetch,
+            prefetch: _,
             files: _,
             stdin: _,
             program: _,
@@ -348,7 +344,6 @@ impl JobRequest {
             chunk_env: Variable::list(chunk_environment),
             stdin,
             image,
-            prefetch,
             noop: is_noop,
             retries: unless(count, 0).map(Count),
             retry_wait: unless(wait_ms, RETRY_WAIT_MS).map(Delay),

@@ -1,23 +1,21 @@
 //! Reads results from storage, and writes them to local files.
 
-use std::borrow::Cow;
 use std::fs::{File, FileTimes, Permissions};
 use std::io::{self, ErrorKind, Seek, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::thread;
 
-use content::{DirectoryEntry, DirectoryHandle, Hasher, hash_bytes};
-use wire::{EntryKind, ErrorCode, FileAddress, FileId, Hash};
+use content::{DirectoryEntry, DirectoryHandle, Hasher, RangeCheck, StoredRange, hash_bytes};
+use wire::{EntryKind, ErrorCode, Hash};
 
 use super::destination::{Destination, Replacement};
 use super::listing::ResultEntry;
 use crate::index::FileStamp;
-use crate::{ClientError, Connection, ReadError};
+use crate::{ClientError, Connection, ReadError, ReadList};
 
-/// Files up to this size are read together with their neighbours in storage, up to `READ_SIZE_MAX`
-/// at a time.
+/// Files up to this size are read into memory, up to `BATCH_SIZE_MAX` bytes at a time.
 const SMALL_SIZE_MAX: u64 = 1 << 20;
-const READ_SIZE_MAX: u64 = 8 << 20;
+const BATCH_SIZE_MAX: u64 = 8 << 20;
 /// Maximum number of threads that write small files.
 const WRITERS_MAX: usize = 4;
 const FILES_PER_WRITER_MIN: usize = 32;
@@ -34,9 +32,18 @@ pub struct Fetched {
 }
 
 impl Connection {
+    /// Makes a list of results that are read with `read_result`.
+    pub fn result_list<'a>(
+        &mut self,
+        results: impl IntoIterator<Item = &'a ResultEntry>,
+    ) -> ReadList {
+        self.read_list(results.into_iter().filter_map(range_of))
+    }
+
     /// Writes the content of a result to `to`.
     pub fn read_result(
         &mut self,
+        list: &mut ReadList,
         result: &ResultEntry,
         to: &mut dyn Write,
     ) -> Result<(), ReadError> {
@@ -49,23 +56,22 @@ impl Connection {
             }
             Ok(())
         });
-        self.read_parts(result, &mut writer)
+        self.read_parts(list, result, &mut writer)
     }
 
     /// Writes the stored parts of a file and its holes.
     fn read_parts<W: Write>(
         &mut self,
+        list: &mut ReadList,
         result: &ResultEntry,
         writer: &mut PartWriter<W>,
     ) -> Result<(), ReadError> {
-        if let Some(place) = result.place {
-            self.read_verified(place, writer)?;
+        if let Some(range) = range_of(result) {
+            self.read_range(list, range, writer)?;
         }
         writer
             .skip_to(result.entry.length)
             .map_err(ReadError::Output)?;
-        // Files with holes are not verified: hashing the holes would take longer than creating
-        // them.
         if result.entry.holes.is_empty() {
             check(result, &writer.hasher.finish())
         } else {
@@ -91,15 +97,15 @@ impl Connection {
         let is_small = |result: &&ResultEntry| {
             result.entry.length <= SMALL_SIZE_MAX && result.entry.holes.is_empty()
         };
-        let (mut small, large): (Vec<_>, Vec<_>) = of_kind(EntryKind::File).partition(is_small);
-        self.fetch_small(&mut small, root, known, fetched)?;
+        let (small, large): (Vec<_>, Vec<_>) = of_kind(EntryKind::File).partition(is_small);
+        let missing = large.iter().filter(|result| !may_exist(result, root));
+        let mut list = self.result_list(small.iter().chain(missing).copied());
+
+        self.fetch_small(&mut list, &small, root, known, fetched)?;
         for result in large {
             let to = root.entry(&result.path).map_err(ReadError::Output);
-            fetched.add(
-                result,
-                to.and_then(|to| self.fetch_large(result, &to, known)),
-                known,
-            )?;
+            let written = to.and_then(|to| self.fetch_large(&mut list, result, &to, known));
+            fetched.add(result, written, known)?;
         }
 
         for result in of_kind(EntryKind::Symlink) {
@@ -127,62 +133,28 @@ impl Connection {
         Ok(())
     }
 
-    /// Fetches small files. Those that are close together in storage are read in one piece.
     fn fetch_small(
         &mut self,
-        small: &mut [&ResultEntry],
+        list: &mut ReadList,
+        small: &[&ResultEntry],
         root: &DirectoryHandle,
         known: &mut Destination,
         fetched: &mut Fetched,
     ) -> Result<(), ReadError> {
-        small.sort_by_key(|result| piece(result));
-        let mut rest = &small[..];
-        while let Some(first) = rest.first() {
-            let begin = piece(first);
-            let is_near = |result: &&&ResultEntry| match (begin, piece(result)) {
-                (Some((file, offset, _)), Some((other, _, end))) => {
-                    file == other && end - offset <= READ_SIZE_MAX
-                }
-                (None, None) => true,
-                (Some(_), None) | (None, Some(_)) => false,
-            };
-            let (near, after) = rest.split_at(rest.iter().take_while(is_near).count().max(1));
-            rest = after;
-
-            let end = near
-                .iter()
-                .filter_map(|result| piece(result))
-                .map(|(_, _, end)| end)
-                .max();
-            let together = match begin.zip(end) {
-                // If this read fails, each file is read separately to find the one at fault.
-                Some(((file, offset, _), end)) => {
-                    let read = self.read_bytes(FileAddress {
-                        file,
-                        piece: Some((offset, end - offset)),
-                    });
-                    read.ok().map(|bytes| (offset, bytes))
-                }
-                None => Some((0, Vec::new())),
-            };
-
-            let mut files = Vec::with_capacity(near.len());
-            for result in near {
-                let read = match &together {
-                    Some((offset, bytes)) => content_in(result, bytes, *offset).map(Cow::Borrowed),
-                    None => {
-                        let mut alone = Vec::new();
-                        self.read_result(result, &mut alone)
-                            .map(|()| Cow::Owned(alone))
-                    }
-                };
-                match read {
-                    Ok(bytes) => files.push((*result, bytes)),
+        let mut rest = small.iter().copied().peekable();
+        while rest.peek().is_some() {
+            let mut files = Vec::new();
+            let mut size = 0;
+            while let Some(result) = rest.next_if(|_| size < BATCH_SIZE_MAX) {
+                let mut bytes = Vec::new();
+                match self.read_result(list, result, &mut bytes) {
+                    Ok(()) => files.push((result, bytes)),
                     Err(error) => fetched.fail(result, error)?,
                 }
+                size += result.entry.length;
             }
 
-            for ((result, ..), written) in files.iter().zip(write_all(&files, root, known)) {
+            for ((result, _), written) in files.iter().zip(write_all(&files, root, known)) {
                 fetched.add(result, written.map_err(ReadError::Output), known)?;
             }
         }
@@ -191,6 +163,7 @@ impl Connection {
 
     fn fetch_large(
         &mut self,
+        list: &mut ReadList,
         result: &ResultEntry,
         to: &DirectoryEntry,
         known: &Destination,
@@ -200,7 +173,7 @@ impl Connection {
             let mut file = part.create_file(0o600)?;
             let seek = |file: &mut &mut File, length: u64| file.seek_relative(length as i64);
             failure = self
-                .read_parts(result, &mut PartWriter::new(result, &mut file, seek))
+                .read_parts(list, result, &mut PartWriter::new(result, &mut file, seek))
                 .err();
             if failure.is_some() {
                 return Err(ErrorKind::Interrupted.into());
@@ -212,26 +185,21 @@ impl Connection {
     }
 }
 
-/// The stored file with the content of a result, and the offsets at which that begins and ends.
-fn piece(result: &ResultEntry) -> Option<(FileId, u64, u64)> {
-    let place = result.place?;
-    let (offset, length) = place.piece?;
-    Some((place.file, offset, offset + length))
+/// The stored bytes of a result. Storage verifies those of a file with holes, because hashing the
+/// holes would take longer than creating them.
+fn range_of(result: &ResultEntry) -> Option<StoredRange> {
+    let check = if result.entry.holes.is_empty() {
+        RangeCheck::Caller
+    } else {
+        RangeCheck::Holder
+    };
+    StoredRange::of_piece(result.place?, check)
 }
 
-/// Returns the verified content of a result from `bytes`, which begin at `offset` of its stored
-/// file.
-fn content_in<'a>(
-    result: &ResultEntry,
-    bytes: &'a [u8],
-    offset: u64,
-) -> Result<&'a [u8], ReadError> {
-    let content = match piece(result) {
-        Some((_, from, to)) => &bytes[(from - offset) as usize..(to - offset) as usize],
-        None => &[],
-    };
-    check(result, &hash_bytes(content))?;
-    Ok(content)
+/// True if a local file has the length of a result, so that it probably need not be fetched.
+fn may_exist(result: &ResultEntry, root: &DirectoryHandle) -> bool {
+    let found = root.entry(&result.path).and_then(|to| to.metadata());
+    found.is_ok_and(|found| found.is_some_and(|found| found.len() == result.entry.length))
 }
 
 /// Writes the stored parts of a sparse file at their offsets, with holes between them.
@@ -341,11 +309,11 @@ fn check(result: &ResultEntry, hash: &Hash) -> Result<(), ReadError> {
 
 /// Writes small files on several threads, since creating a file takes longer than writing it.
 fn write_all(
-    files: &[(&ResultEntry, Cow<'_, [u8]>)],
+    files: &[(&ResultEntry, Vec<u8>)],
     root: &DirectoryHandle,
     known: &Destination,
 ) -> Vec<io::Result<FileStamp>> {
-    let write = |files: &[(&ResultEntry, Cow<'_, [u8]>)]| -> Vec<io::Result<FileStamp>> {
+    let write = |files: &[(&ResultEntry, Vec<u8>)]| -> Vec<io::Result<FileStamp>> {
         files
             .iter()
             .map(|(result, bytes)| write_small(result, bytes, &root.entry(&result.path)?, known))

@@ -33,6 +33,20 @@ pub enum FetchError {
 }
 
 impl FetchError {
+    /// The same error about another address.
+    pub(crate) fn at(mut self, other: FileAddress) -> Self {
+        match &mut self {
+            Self::FileUnknown(address)
+            | Self::OutOfRange { address, .. }
+            | Self::Protocol { address, .. }
+            | Self::Mismatch { address }
+            | Self::Wrong { address, .. }
+            | Self::Deadline { address, .. } => *address = other,
+            Self::Refused { .. } | Self::Local { .. } => {}
+        }
+        self
+    }
+
     /// The error for a refusal with this code; `None` for a temporary one, after which the request
     /// can be repeated.
     pub(crate) fn of_refusal(address: FileAddress, code: u16, detail: &[u8]) -> Option<Self> {

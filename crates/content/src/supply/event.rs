@@ -8,7 +8,7 @@ use crate::{BlockState, FetchError};
 #[derive(Clone, Copy, Debug)]
 pub struct SupplySettings {
     /// Maximum blocks that are requested, or received and not yet verified. Fewer while holders
-    /// answer slowly.
+    /// answer slowly. Short blocks count as a fraction.
     pub blocks_in_flight_max: usize,
     /// Maximum number of files that are being fetched at a time.
     pub files_max: usize,
@@ -43,6 +43,31 @@ pub struct Wanted {
     pub hash: Option<Hash>,
     /// If `None`, a holder is asked.
     pub length: Option<u64>,
+}
+
+/// A range of a file that will be read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WantedRange {
+    pub wanted: Wanted,
+    pub offset: u64,
+    /// Bytes.
+    pub length: u64,
+}
+
+impl WantedRange {
+    /// All of a file whose hash and length are known.
+    pub fn of_file(hash: Hash, length: u64) -> Self {
+        let wanted = Wanted {
+            file: FileId::of(hash),
+            hash: Some(hash),
+            length: Some(length),
+        };
+        Self {
+            wanted,
+            offset: 0,
+            length,
+        }
+    }
 }
 
 /// The data that a ticket waits for.
@@ -120,6 +145,9 @@ pub enum SupplyEvent<'a> {
     },
     /// The file will be needed later.
     Wanted { wanted: Wanted, how: Fetching },
+    /// These ranges will be read in this order, after those that were listed before. A failure to
+    /// fetch one is reported only to its tickets.
+    Listed(Vec<WantedRange>),
     /// The file is no longer needed.
     Forgotten { file: FileId },
     /// The cached file was modified or removed by another process.

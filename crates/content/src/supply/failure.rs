@@ -114,6 +114,7 @@ impl Supply {
     pub(super) fn fail_block(&mut self, file: FileId, block: u64, why: &FetchError) {
         let entry = self.files.get_mut(&file).expect("the caller has the file");
         entry.set(block, BlockProgress::Absent);
+        entry.listed.remove(&block);
         entry.how = Fetching::Lazily;
         let tickets = entry.tickets_for(block);
         for ticket in tickets {

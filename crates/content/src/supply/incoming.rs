@@ -1,6 +1,6 @@
 //! The state of one file that is being fetched: its blocks, its tickets and its readers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use wire::limit::BLOCK_SIZE;
@@ -87,6 +87,8 @@ pub(super) struct IncomingFile {
     /// For `Fetching::Whole`: all blocks before this one have been started.
     pub(super) cursor: u64,
     pub(super) tickets: BTreeMap<SupplyTicket, NeededData>,
+    /// The blocks of listed ranges that are not held yet.
+    pub(super) listed: BTreeSet<u64>,
     pub(super) exclusions: Exclusions,
     /// The holder that sent the last block.
     pub(super) preferred: Option<PeerId>,
@@ -108,6 +110,7 @@ impl IncomingFile {
             held: 0,
             cursor: 0,
             tickets: BTreeMap::new(),
+            listed: BTreeSet::new(),
             exclusions: Exclusions::default(),
             preferred: None,
             muted: None,
@@ -152,7 +155,15 @@ impl IncomingFile {
             "block {block} is held already"
         );
         *slot = to;
-        self.held += u64::from(to == BlockProgress::Held);
+        if to == BlockProgress::Held {
+            self.held += 1;
+            self.listed.remove(&block);
+        }
+    }
+
+    /// True if something is to be fetched of it.
+    pub(super) fn is_needed(&self) -> bool {
+        !self.tickets.is_empty() || !self.listed.is_empty() || self.how == Fetching::Whole
     }
 
     pub(super) fn is_complete(&self) -> bool {

@@ -106,9 +106,8 @@ impl Supply {
                     .iter()
                     .filter(|queued| **queued == file)
                     .count();
-                let is_needed = !entry.tickets.is_empty() || entry.how == Fetching::Whole;
                 assert!(
-                    is_requested || queued == 1 || !is_needed && queued == 0,
+                    is_requested || queued == 1 || !entry.is_needed() && queued == 0,
                     "{file} waits for no request"
                 );
             }

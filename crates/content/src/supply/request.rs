@@ -35,6 +35,8 @@ impl Supply {
                 {
                     entry.cursor = entry.cursor.min(block);
                     self.whole.insert((length, file));
+                } else if entry.listed.contains(&block) {
+                    self.listed.push_front((file, block));
                 }
             }
         }
@@ -56,8 +58,7 @@ impl Supply {
                 ..
             }
         );
-        let is_needed = !entry.tickets.is_empty() || entry.how == Fetching::Whole;
-        if is_due && is_needed && !self.metadata_queue.contains(&file) {
+        if is_due && entry.is_needed() && !self.metadata_queue.contains(&file) {
             self.metadata_queue.push_back(file);
         }
     }
@@ -74,15 +75,14 @@ impl Supply {
         }
     }
 
-    /// Counts the unanswered requests and the blocks that are being verified.
+    /// The whole blocks that the unanswered requests and the blocks being verified add up to.
     pub(super) fn in_flight(&self) -> usize {
-        let is_block = |pending: &&PendingWork| {
-            matches!(
-                pending.task,
-                SupplyTask::Fill { .. } | SupplyTask::Check { .. }
-            )
-        };
-        self.requests.len() + self.works.values().filter(is_block).count()
+        let requested = self.requests.values().map(|request| request.length);
+        let verified = self.works.values().filter_map(|work| work.block_length);
+
+        let lengths = requested.chain(verified);
+        let total: u64 = lengths.map(|length| length.max(REQUEST_SIZE_MIN)).sum();
+        (total / BLOCK) as usize
     }
 
     /// Sends as many queued requests as the window allows.
@@ -98,6 +98,8 @@ impl Supply {
         }
         self.start_queued(Priority::Demand, self.window + DEMAND_EXTRA);
         self.start_queued(Priority::Ahead, self.window);
+        self.start_listed();
+
         let mut next = self.whole.first().copied();
         while let Some(file) = next.filter(|_| self.in_flight() < self.window) {
             let is_started = self.start_whole(file.1);
@@ -207,7 +209,7 @@ impl Supply {
 
     /// Verifies a block that is in the cache already, or requests it. Returns false if no holder
     /// may be asked for it now.
-    fn start_block(&mut self, file: FileId, block: u64) -> bool {
+    pub(super) fn start_block(&mut self, file: FileId, block: u64) -> bool {
         let entry = self
             .files
             .get_mut(&file)

@@ -118,7 +118,9 @@ impl Supply {
                 // A file that is fetched whole needs every block. A muted file can use any block
                 // too: once one arrives, its reads no longer fail at once.
                 Some(BlockProgress::Absent) => {
-                    entry.how == Fetching::Whole || entry.muted.is_some()
+                    entry.how == Fetching::Whole
+                        || entry.listed.contains(&block)
+                        || entry.muted.is_some()
                 }
                 Some(
                     BlockProgress::Unverified | BlockProgress::Verifying | BlockProgress::Held,

@@ -125,10 +125,10 @@ impl Supply {
     /// Discards all progress of the file, but not its tickets, and starts again.
     pub(super) fn restart(&mut self, file: FileId) {
         self.cancel_work(file);
-        self.files
-            .get_mut(&file)
-            .expect("the caller has the file")
-            .reset();
+        let entry = self.files.get_mut(&file).expect("the caller has the file");
+        entry.reset();
+        self.listed
+            .extend(entry.listed.iter().map(|block| (file, *block)));
         self.open(file);
     }
 
@@ -256,6 +256,7 @@ impl Supply {
             return;
         };
         entry.dequeue_all();
+        entry.listed.clear();
         entry.how = Fetching::Lazily;
         let tickets: Vec<SupplyTicket> = entry.tickets.keys().copied().collect();
         self.remove_from_queues(file);

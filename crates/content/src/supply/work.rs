@@ -7,11 +7,19 @@ impl Supply {
     pub(super) fn start_task(&mut self, file: FileId, task: SupplyTask) {
         self.next_work += 1;
         let work = SupplyTaskId(self.next_work);
+        let block_length = match task {
+            SupplyTask::Fill { block, .. } | SupplyTask::Check { block } => {
+                Some(self.files[&file].size_of(block))
+            }
+            SupplyTask::Open(_) | SupplyTask::Outline { .. } | SupplyTask::Seal => None,
+        };
+
         self.works.insert(
             work,
             PendingWork {
                 file: Some(file),
                 task,
+                block_length,
             },
         );
         self.actions.push(SupplyAction::Start { work, file, task });

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use content::{
     BlockState, Fetching, NeededData, Outcome, Supply, SupplyAction, SupplyEvent, SupplySettings,
-    SupplyTask, SupplyTaskId, SupplyTicket, Wanted, blocks, outline_size,
+    SupplyTask, SupplyTaskId, SupplyTicket, Wanted, WantedRange, blocks, outline_size,
 };
 use proptest::prelude::*;
 use wire::limit::BLOCK_SIZE;
@@ -39,6 +39,7 @@ enum Incident {
     Length { file: usize },
     Touch { file: usize, block: u64 },
     Prefetch { file: usize },
+    List { file: usize, block: u64, count: u64 },
     Forget { file: usize },
     Doubt { file: usize },
     Holders { first: u64, count: u64 },
@@ -65,6 +66,7 @@ fn incident() -> impl Strategy<Value = Incident> {
         1 => file.clone().prop_map(|file| Incident::Length { file }),
         2 => (file.clone(), 0..40u64).prop_map(|(file, block)| Incident::Touch { file, block }),
         1 => file.clone().prop_map(|file| Incident::Prefetch { file }),
+        2 => (file.clone(), 0..40u64, 1..8u64).prop_map(|(file, block, count)| Incident::List { file, block, count }),
         1 => file.clone().prop_map(|file| Incident::Forget { file }),
         1 => file.prop_map(|file| Incident::Doubt { file }),
         1 => (0..HOLDERS, 0..=HOLDERS).prop_map(|(first, count)| Incident::Holders { first, count }),
@@ -279,6 +281,13 @@ impl World {
                     wanted: self.files[file].wanted,
                     how: Fetching::Whole,
                 });
+            }
+            Incident::List { file, block, count } => {
+                self.step(SupplyEvent::Listed(vec![WantedRange {
+                    wanted: self.files[file].wanted,
+                    offset: block * BLOCK,
+                    length: count * BLOCK,
+                }]));
             }
             Incident::Forget { file } => {
                 self.step(SupplyEvent::Forgotten {

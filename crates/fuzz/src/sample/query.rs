@@ -72,6 +72,15 @@ pub fn questions() -> Vec<AnyQuestion> {
             paths: vec![b"/home/ann/data".to_vec()],
         }
         .into(),
+        wire::query::ShareReads {
+            job: JOBS[0],
+            layer: file,
+            command: wire::Hash([2; 32]),
+            read: wire::view::LayerReads {
+                blocks: vec![(0, 0), (3, 1)],
+            },
+        }
+        .into(),
         ListAsking {
             computer: wire::Hash([1; 32]),
             is_uploading: true,

@@ -96,6 +96,7 @@ fn result(order: &DiskOrder, plan: &mut Plan<'_>) -> DiskResult {
         }
         DiskOrder::Abort { .. } => DiskOutput::Aborted,
         DiskOrder::Read { .. } => DiskOutput::Read {
+            plain_length: 0,
             file_length: plan.number(),
         },
         DiskOrder::Have { files, is_read } => {

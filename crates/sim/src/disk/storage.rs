@@ -239,6 +239,7 @@ impl StorageDisk {
             AskRange::Unknown { .. } => return Err(refused(ErrorCode::InvalidRequest)),
         });
         Ok(DiskOutput::Read {
+            plain_length: 0,
             file_length: bytes.len() as u64,
         })
     }

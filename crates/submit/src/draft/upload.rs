@@ -7,8 +7,8 @@ use client::quantity::size_text;
 use client::report::Failure;
 use client::request::Text;
 use client::{
-    ClientError, HashIndex, InputSource, JobRequest, LISTING_LAYER_PATH, LocalTree, Staged, Trust,
-    shape, stage_reader,
+    ClientError, HashIndex, InputSource, JobRequest, LISTING_LAYER_PATH, LocalTree, Staged, shape,
+    stage_reader,
 };
 use wire::job::{COPY_HINT, Project};
 
@@ -179,12 +179,15 @@ impl DraftBuilder<'_> {
     }
 
     fn upload_trees(&mut self) -> Result<(), Failure> {
-        let mut sent = Vec::new();
-        for ReadTree { tree, title } in &mut self.trees {
-            let planned = tree.staged();
-            self.connection.on_progress = self.notes.transfer_progress(self.connection.clock());
-            let is_new = self.connection.put_tree(tree, Trust::Known)?;
+        let mut trees: Vec<_> = self.trees.iter_mut().map(|read| &mut read.tree).collect();
+        let planned: Vec<Staged> = trees.iter().map(|tree| tree.staged()).collect();
+        self.connection.on_progress = self.notes.transfer_progress(self.connection.clock());
+        let are_new = self.connection.put_trees(&mut trees)?;
 
+        let mut sent = Vec::new();
+        for ((ReadTree { tree, title }, planned), is_new) in
+            self.trees.iter().zip(planned).zip(are_new)
+        {
             for draft in &mut self.prepared.graph.jobs {
                 draft.replace_input(planned.file, tree.staged());
             }

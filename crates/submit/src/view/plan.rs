@@ -22,8 +22,6 @@ use super::wanted::WantedPaths;
 use crate::local::LocalInput;
 use crate::project::{JobFiles, PlannedTree, ProjectPlan, placed_inputs};
 
-/// The beginning of the input path of an environment.
-pub(crate) const SOFTWARE_LAYER_PATH: &[u8] = b".zg/view/software-";
 /// Bytes of a project that are stored with a job whose user waits for it, and with any other.
 const ATTENDED_BUDGET: u64 = 32 << 20;
 const BUDGET: u64 = 256 << 20;

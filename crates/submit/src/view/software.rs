@@ -103,7 +103,7 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 /// The directories `lib/python3.N` of an environment.
-fn libraries(environment: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+pub(super) fn libraries(environment: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     entries(&environment.join("lib"))
         .filter(|path| !path.is_symlink() && path.join("site-packages").is_dir())
 }

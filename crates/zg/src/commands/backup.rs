@@ -12,11 +12,12 @@ use client::escape::quoted;
 use client::quantity::size_text;
 use client::report::Failure;
 use client::{Connection, ReadError};
+use content::StoredRange;
 use master::core::state::State;
 use master::core::{Backup, SnapshotHeader, decode_snapshot};
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
-use wire::{ErrorCode, FileAddress, FileId};
+use wire::{ErrorCode, FileId};
 
 /// Write a backup of the cluster, while it runs
 ///
@@ -135,15 +136,19 @@ fn copy_files(
     let mut copied = 0;
     let mut missing = Vec::new();
 
-    for (file, known) in state
-        .files
-        .all_after(FileId::NIL)
-        .filter(|(_, known)| !known.is_condemned)
-    {
+    let files = state.files.all_after(FileId::NIL);
+    let files: Vec<_> = files.filter(|(_, known)| !known.is_condemned).collect();
+    let ranges = files
+        .iter()
+        .map(|(_, it)| StoredRange::of_file(it.hash, it.length));
+    let mut list = from.read_list(ranges);
+
+    for (file, known) in files {
         let start = to.stream_position().map_err(failed)?;
         to.write_all(&[&known.hash.0[..], &known.length.to_le_bytes()].concat())
             .map_err(failed)?;
-        let error = match from.read_to(FileAddress { file, piece: None }, to) {
+        let range = StoredRange::of_file(known.hash, known.length);
+        let error = match from.read_range(&mut list, range, to) {
             Ok(_) => {
                 copied += 1;
                 continue;

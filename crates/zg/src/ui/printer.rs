@@ -12,7 +12,7 @@ use client::report::Failure;
 use client::request::COMMON;
 use client::{
     ClientError, Connection, JobDraft, LoadedTable, OUTPUT_INTERVAL, OutputCursor, ReadError,
-    ReadOutcome, Submitted,
+    ReadList, ReadOutcome, Submitted,
 };
 use submit::command;
 use terminal::job::wait_failure;
@@ -28,7 +28,7 @@ use super::progress::{self, JobBar, JobSummary};
 use super::{sandbox, wait};
 
 /// Number of chunk records in one request.
-const CHUNKS_PER_REQUEST: u32 = 256;
+const CHUNKS_PER_REQUEST: u32 = 1_000;
 /// Interval at which the job's state is queried, even if no event arrives.
 const STATE_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval that replaces `STATE_INTERVAL` after events were missed.
@@ -135,6 +135,7 @@ impl<'a> Printer<'a> {
         let mut explain_at = Some(checked_at + wait::UNEXPLAINED_MAX);
         let mut check_at = checked_at;
         let mut draw_at = checked_at;
+        let mut live_at = (self.chunk_count == 1).then_some(checked_at + OUTPUT_INTERVAL);
 
         while !self.unprinted.is_empty() {
             if let Some(bar) = self
@@ -149,8 +150,6 @@ impl<'a> Printer<'a> {
                 draw_at = self.connection.clock().now() + BAR_INTERVAL;
             }
 
-            let live_at =
-                (self.chunk_count == 1).then(|| self.connection.clock().now() + OUTPUT_INTERVAL);
             let change = self
                 .connection
                 .watch_job(self.submitted.job, after, live_at)?;
@@ -173,8 +172,9 @@ impl<'a> Printer<'a> {
                 check_at = now + STATE_INTERVAL;
             }
 
-            if live_at.is_some() && !self.unprinted.is_empty() {
-                self.print_live(false)?;
+            if live_at.is_some_and(|at| at <= now) && !self.unprinted.is_empty() {
+                self.print_live(None)?;
+                live_at = Some(self.connection.clock().now() + OUTPUT_INTERVAL);
             }
         }
 
@@ -183,8 +183,8 @@ impl<'a> Printer<'a> {
     }
 
     /// Prints the new output of a job's single chunk. While it runs, only a part of each stream is
-    /// read at once, so that neither delays the other.
-    fn print_live(&mut self, has_ended: bool) -> Result<(), ReadError> {
+    /// read at once, so that neither delays the other. `ended` is its final record.
+    fn print_live(&mut self, ended: Option<&ChunkRecord>) -> Result<(), ReadError> {
         let number = self.array.number(0);
         let begin = |stream| {
             (
@@ -198,15 +198,19 @@ impl<'a> Printer<'a> {
 
         let mut print = |(cursor, label): &mut (OutputCursor, LineLabel), to: &mut dyn Write| {
             loop {
-                let outcome = if has_ended {
-                    self.connection
-                        .read_output(cursor, false, &mut label.writer(to))?
+                let outcome = if let Some(chunk) = ended {
+                    self.connection.read_stored_output(
+                        cursor,
+                        chunk.clone(),
+                        &mut label.writer(to),
+                    )?
                 } else {
                     self.connection
                         .read_new_output(cursor, &mut label.writer(to))?
                 };
-                if has_ended || matches!(outcome, ReadOutcome::Changed { .. }) {
+                if ended.is_some() || matches!(outcome, ReadOutcome::Changed { .. }) {
                     label.finish(to).map_err(ReadError::Output)?;
+                    to.flush().map_err(ReadError::Output)?;
                 }
                 let ReadOutcome::Changed { rerun } = outcome else {
                     return Ok(());
@@ -220,6 +224,10 @@ impl<'a> Printer<'a> {
 
     /// Prints the chunks whose end events were missed.
     fn print_missed(&mut self) -> Result<(), ReadError> {
+        if self.unprinted.is_empty() {
+            return Ok(());
+        }
+
         let ended = self
             .connection
             .job_by_id(self.submitted.job)?
@@ -241,9 +249,7 @@ impl<'a> Printer<'a> {
             .filter(|_| !ranges.is_empty())
             .map(|bar| bar.bar.clone());
         let mut print = || {
-            for range in ranges {
-                self.print_range(*range)?;
-            }
+            self.print_ranges(ranges)?;
 
             let first = self.unprinted.first();
             let ready = self
@@ -253,7 +259,7 @@ impl<'a> Printer<'a> {
                 .filter(|ready| Some(ready.first) == first);
             if let Some(ready) = ready {
                 self.held.remove(ready);
-                self.print_range(ready)?;
+                self.print_ranges(&[ready])?;
             }
 
             // The bar would overwrite an incomplete line.
@@ -270,34 +276,50 @@ impl<'a> Printer<'a> {
         }
     }
 
-    fn print_range(&mut self, within: ChunkRange) -> Result<(), ReadError> {
-        let unprinted: Vec<ChunkRange> = self.unprinted.ranges_in(within).collect();
-        for range in unprinted {
-            let mut next = range.first;
-            while u64::from(next) < range.end() {
-                let count = u32::try_from(range.end() - u64::from(next))
-                    .unwrap_or(u32::MAX)
-                    .min(CHUNKS_PER_REQUEST);
-                let chunks = self
-                    .connection
-                    .chunks_from(self.submitted.job, next, count)?;
-                let Some(last) = chunks.last() else { break };
-                next = last.chunk.saturating_add(1);
-                for chunk in chunks.iter().filter(|chunk| chunk.state.is_terminal()) {
-                    self.take_chunk(chunk)?;
-                }
+    fn print_ranges(&mut self, ranges: &[ChunkRange]) -> Result<(), ReadError> {
+        let mut wanted = ChunkSet::new();
+        for range in ranges.iter().flat_map(|it| self.unprinted.ranges_in(*it)) {
+            wanted.insert(range);
+        }
+
+        // One request covers all ranges that are near each other.
+        while let Some(first) = wanted.first() {
+            let reach = ChunkRange::new(first, CHUNKS_PER_REQUEST.min(u32::MAX - first));
+            let end = wanted
+                .ranges_in(reach)
+                .last()
+                .map_or(reach.end(), |it| it.end());
+            let count = (end - u64::from(first)) as u32;
+            let mut chunks = self
+                .connection
+                .chunks_from(self.submitted.job, first, count)?;
+
+            let Some(last) = chunks.last() else { break };
+            let answered = ChunkRange::new(first, last.chunk - first + 1);
+            chunks.retain(|chunk| wanted.contains(chunk.chunk) && chunk.state.is_terminal());
+            wanted.remove(answered);
+
+            let mut list = self.list_outputs(&chunks);
+            for chunk in &chunks {
+                self.take_chunk(&mut list, chunk)?;
             }
         }
         Ok(())
     }
 
+    fn list_outputs(&mut self, chunks: &[ChunkRecord]) -> ReadList {
+        let bundles = chunks.iter().filter_map(|chunk| chunk.result?.bundle);
+        let streams = bundles.flat_map(|bundle| [bundle.stdout(), bundle.stderr()]);
+        self.connection.piece_list(streams.flatten())
+    }
+
     /// Prints a chunk that has ended, unless it has to wait for its turn.
-    fn take_chunk(&mut self, chunk: &ChunkRecord) -> Result<(), ReadError> {
+    fn take_chunk(&mut self, list: &mut ReadList, chunk: &ChunkRecord) -> Result<(), ReadError> {
         let range = ChunkRange::one(chunk.chunk);
         if !self.options.keep_order || self.unprinted.first() == Some(chunk.chunk) {
             self.unprinted.remove(range);
             self.held.remove(range);
-            return self.print_chunk(chunk);
+            return self.print_chunk(list, chunk);
         }
         self.held.insert(range);
         if chunk.state == ChunkState::Failed
@@ -309,11 +331,11 @@ impl<'a> Printer<'a> {
         Ok(())
     }
 
-    fn print_chunk(&mut self, chunk: &ChunkRecord) -> Result<(), ReadError> {
+    fn print_chunk(&mut self, list: &mut ReadList, chunk: &ChunkRecord) -> Result<(), ReadError> {
         let number = self.array.number(chunk.chunk);
-        if self.live.is_some() {
+        if self.chunk_count == 1 {
             // The stored output may be shorter than what was read live.
-            self.print_live(true)?;
+            self.print_live(Some(chunk))?;
         } else if let Some(bundle) = chunk.result.as_ref().and_then(|result| result.bundle) {
             let mut print = |address: Option<FileAddress>, to: &mut dyn Write, is_shown: bool| {
                 let Some(address) = address else {
@@ -325,7 +347,7 @@ impl<'a> Printer<'a> {
                     is_at_line_start: None,
                 };
                 self.connection
-                    .read_to(address, &mut label.writer(&mut to))?;
+                    .read_piece(list, address, &mut label.writer(&mut to))?;
                 label.finish(&mut to).map_err(ReadError::Output)?;
                 self.is_at_line_start = to
                     .is_at_line_start
@@ -397,7 +419,7 @@ impl<'a> Printer<'a> {
             && self.output.shows_progress()
             && let Some(worker) = sandbox::worker_with(chunk)
             && self.noted_workers.insert(worker)
-            && let Ok(nodes) = self.connection.nodes()
+            && let Ok(nodes) = self.connection.nodes_with(|node| node.node == worker)
             && let Some(line) = sandbox::line_of_copies(&nodes, worker)
         {
             self.output.note(&format!("zg: {line}"));

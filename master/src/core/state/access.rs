@@ -187,6 +187,7 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
         | AnyQuestion::ListChunks(_)
         | AnyQuestion::ListSegments(_)
         | AnyQuestion::AskView(_)
+        | AnyQuestion::ShareReads(_)
         | AnyQuestion::ListRemains(_) => return Ok(()),
         AnyQuestion::ListJobs(_)
         | AnyQuestion::FindJob(_)

@@ -11,7 +11,7 @@ use content::view::{Found, LayerEntry, NodeContent, View, ViewNode};
 use wire::job::as_path;
 use wire::tree::{EntryKind, EntryState};
 
-use super::{Inode, InodeTable, JobInodes, Lookup, Target, split};
+use super::{HOLLOW_BIT, Inode, InodeTable, JobInodes, Lookup, Target, split};
 use crate::mount::input::{Attr, Content, InputTree, TreeBytes};
 use crate::mount::view::MountedView;
 
@@ -22,6 +22,8 @@ pub(super) struct ViewInodes {
     layers: Vec<LayerInodes>,
     /// Number of the last layers that are answers.
     answer_count: u32,
+    /// The directories that are empty in the hollow copy.
+    hollow: Vec<LayerEntry>,
 }
 
 #[derive(Debug)]
@@ -54,8 +56,16 @@ impl InodeTable {
             view: View::default(),
             layers: Vec::new(),
             answer_count: 0,
+            hollow: Vec::new(),
         };
         self.add_layers(job, &mut inodes, layers);
+        for (position, layer) in layers.iter().enumerate() {
+            if job.environments.iter().any(|it| Arc::ptr_eq(it, layer)) {
+                inodes
+                    .hollow
+                    .extend(inodes.view.whole_directories(position));
+            }
+        }
 
         let top = inodes.view.find(path).node();
         let inode = inodes.number(&top.expect("the stager has found it"));
@@ -126,6 +136,11 @@ impl ViewInodes {
         Some((path, node))
     }
 
+    /// `bits` are the upper bits of the directory's number.
+    pub(super) fn is_hollow(&self, bits: u64, directory: LayerEntry) -> bool {
+        bits & HOLLOW_BIT != 0 && self.hollow.contains(&directory)
+    }
+
     /// False for the directories that only lead to the roots.
     fn may_ask(&self, path: &Path) -> bool {
         self.mounted.spec.root_of(path).is_some()
@@ -163,12 +178,18 @@ impl ViewInodes {
         (!target.is_empty()).then_some(target)
     }
 
-    pub(super) fn content(&self, at: LayerEntry) -> Option<Content> {
+    /// See `InodeTable::origin`.
+    pub(super) fn origin(&self, at: LayerEntry) -> Option<(Arc<InputTree>, usize)> {
         let NodeContent::Known(at) = self.view.content(&self.node(at)?.1) else {
             return None;
         };
-        let entry = self.view.entry(at);
-        (entry.kind() == EntryKind::File).then(|| self.layers[at.layer].tree.content(entry))
+        Some((self.layers[at.layer].tree.clone(), at.position))
+    }
+
+    pub(super) fn content(&self, at: LayerEntry) -> Option<Content> {
+        let (layer, position) = self.origin(at)?;
+        let entry = &layer.tree.entries()[position];
+        (entry.kind() == EntryKind::File).then(|| layer.content(entry))
     }
 
     /// See `InodeTable::entries`. `add` gets the position, name and inode of each entry.

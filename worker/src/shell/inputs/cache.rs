@@ -417,6 +417,10 @@ impl FileCache for Cache {
         self.state().evictions
     }
 
+    fn room_ahead(&self) -> u64 {
+        (self.size_max() / 2).min(free_bytes(&self.limits.disk) / 4)
+    }
+
     fn overflow(&self) -> Option<String> {
         let used = self.used();
         let free = free_bytes(&self.limits.disk);

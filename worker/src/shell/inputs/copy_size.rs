@@ -1,10 +1,9 @@
-//! Prepares for inputs that are copied as a whole: finds their size, and fetches them in parallel.
+//! Finds the size of inputs that are copied as a whole.
 
-use content::{Fetching, NeededData, Wanted};
-use wire::tree::Tree;
+use content::NeededData;
 
 use super::layout::InputLayout;
-use super::stage::{InputFile, StagedJob, Stager, spend};
+use super::stage::{InputFile, StagedJob, Stager};
 use crate::shell::runs::isolation::{Isolation, WorkLayer};
 use crate::supply::InputError;
 
@@ -57,49 +56,5 @@ impl Stager {
             return Ok(());
         }
         self.check_room("a copy of the inputs needs", size)
-    }
-
-    /// Requests the stored files of these inputs all at once, as far as they fit the cache. They
-    /// are read one by one later.
-    pub(super) fn fetch_ahead<'a>(
-        &self,
-        inputs: impl Iterator<Item = &'a InputFile>,
-    ) -> Result<(), InputError> {
-        let mut wanted = Vec::new();
-        for input in inputs {
-            if !input.is_tree {
-                // A piece may be a small part of its file.
-                let is_whole = input.address.piece.is_none();
-                wanted.extend(is_whole.then_some(Wanted {
-                    file: input.address.file,
-                    hash: input.hash,
-                    length: input.file_length,
-                }));
-                continue;
-            }
-
-            let bytes = self.read_tree(input);
-            // The listing of an array's results is no tree, and is resolved when it is read.
-            let Ok(tree) = Tree::decode(bytes.map_err(|error| error.about(input.address))?) else {
-                continue;
-            };
-            wanted.extend(tree.files().iter().map(|stored| Wanted {
-                file: stored.file(),
-                hash: Some(stored.hash),
-                length: Some(stored.length.get()),
-            }));
-        }
-
-        // These files must not evict each other, nor take the room of their copies.
-        let free = node::disk::free_bytes(self.context.directory.root());
-        let mut budget = (self.context.cache.size_max() / 2).min(free / 4);
-        for wanted in wanted {
-            let length = wanted.length.filter(|length| *length > 0);
-            if length.is_some_and(|length| spend(&mut budget, length)) {
-                self.context.cache.need_for(self.job, wanted.file);
-                self.context.supplier.want(wanted, Fetching::Whole);
-            }
-        }
-        Ok(())
     }
 }

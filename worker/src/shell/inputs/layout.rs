@@ -1,14 +1,16 @@
 //! Decides which inputs a job and each of its chunks get, and at which paths.
 
+use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 
-use content::{SEALED_AT, Wanted};
+use content::SEALED_AT;
 use wire::job::{
     CHUNK_FILES_PATH, FilePlace, Input, MountKind, ROOT_PATH, TABLE_PATH, TableFactor, TableRow,
     as_path, check_path,
 };
+use wire::limit::BLOCK_SIZE;
 use wire::tree::{Entry, EntryKind, EntryTime, Tree};
-use wire::{FileAddress, FileId, bytes_text};
+use wire::{FileAddress, FileId, JobId, bytes_text};
 
 use super::copied_view::{ViewCopier, input_path};
 use super::stage::{InputFile, StagedJob, Stager};
@@ -187,27 +189,49 @@ impl Stager {
 
     /// The row of a run's chunk. A stored table is read only where the row is.
     pub(super) fn row(&self, run: &ChunkRun) -> Result<TableRow, InputError> {
-        let JobDetails { spec, inputs, .. } = &*run.job;
-        spec.table
-            .row(run.chunk_number(), |position, (offset, length)| {
-                let at = spec
-                    .input_at(&TableFactor::input_path(position))
-                    .expect("the spec was checked");
-                let mut bytes = Vec::new();
-                self.context.cache.need_for(run.job.id, inputs[at]);
-                self.copy_range(
-                    Wanted {
-                        file: inputs[at],
-                        hash: None,
-                        length: None,
-                    },
-                    offset,
-                    length,
-                    &mut bytes,
-                )?;
-                Ok(bytes)
-            })
+        let spec = &run.job.spec;
+        if let Some(row) = run.staged.row(&spec.table, run.chunk_number()) {
+            return Ok(row);
+        }
+
+        spec.table.row(run.chunk_number(), |position, piece| {
+            let factor = factor_input(&run.job, position).expect("the spec was checked");
+            self.read_factor(run.job.id, &factor, piece)
+        })
     }
+
+    /// Reads the stored factors that have only one block. An error shows again when a row is read.
+    pub(super) fn small_factors(&self, job: &JobDetails) -> BTreeMap<usize, Vec<u8>> {
+        let mut factors = BTreeMap::new();
+        for position in 0..job.spec.table.factors.len() {
+            if let Some(factor) = factor_input(job, position)
+                && let Some(length) = factor.file_length.filter(|it| *it <= BLOCK_SIZE as u64)
+                && let Ok(bytes) = self.read_factor(job.id, &factor, (0, length))
+            {
+                factors.insert(position, bytes);
+            }
+        }
+        factors
+    }
+
+    fn read_factor(
+        &self,
+        job: JobId,
+        factor: &InputFile,
+        (offset, length): (u64, u64),
+    ) -> Result<Vec<u8>, InputError> {
+        self.context.cache.need_for(job, factor.address.file);
+
+        let mut bytes = Vec::new();
+        self.copy_range(factor.wanted(), offset, length, &mut bytes)?;
+        Ok(bytes)
+    }
+}
+
+/// `None` unless the factor at this position of the job's table is stored.
+fn factor_input(job: &JobDetails, position: usize) -> Option<InputFile> {
+    let at = job.spec.input_at(&TableFactor::input_path(position))?;
+    Some(stored_input(job, at))
 }
 
 /// The files of a run's row, in a job without a view.

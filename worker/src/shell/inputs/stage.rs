@@ -4,6 +4,7 @@
 //! Inputs are stored in the cache, which verifies them, and the mount shows them from there.
 //! Without a mount, they are copied to the job's directory.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ use node::remove::remove_tree;
 use rustix::process::geteuid;
 use sandbox::SharedInputs;
 use wire::array_results::ArrayResults;
-use wire::job::{CacheMark, as_path};
+use wire::job::{CacheMark, JobTable, TableRow, as_path};
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::tree::{EntryTime, SIZE_MAX, Tree, TreeFile};
 use wire::view::Copying;
@@ -30,6 +31,7 @@ use super::keys::JobKeys;
 use super::layout::InputLayout;
 use super::machine::{self, Unfit};
 use super::masters::MasterQueries;
+use super::read_hints::ReadHints;
 use super::secrets::RecentSecrets;
 use super::view::StagedView;
 use super::volumes;
@@ -98,6 +100,10 @@ pub(crate) struct StagedJob {
     pub(crate) is_written: bool,
     /// Set if programs could change the inputs that all chunks share.
     pub(crate) shared_inputs: Option<SharedInputs>,
+    /// See `Mount::publish`.
+    pub(crate) environments: Vec<String>,
+    /// The stored factors of its table that are small, by their positions.
+    pub(super) factors: BTreeMap<usize, Vec<u8>>,
     /// The files of single chunks.
     pub(super) chunk_files: Option<Tree<Vec<u8>>>,
     pub(super) view: Option<StagedView>,
@@ -118,6 +124,19 @@ impl StagedJob {
         self.view.as_ref()?.copied.as_ref()
     }
 
+    /// Returns the row of a chunk, unless that has to be fetched.
+    pub(crate) fn row(&self, table: &JobTable, number: u64) -> Option<TableRow> {
+        let read = |position, (offset, length): (u64, u64)| {
+            let rest = self
+                .factors
+                .get(&position)
+                .and_then(|it| it.get(offset as usize..));
+            let piece = rest.and_then(|rest| rest.get(..length as usize));
+            piece.map(<[u8]>::to_vec).ok_or_else(String::new)
+        };
+        table.row(number, read).ok()
+    }
+
     /// True if chunks lack the files of other rows.
     pub(crate) fn withholds_rows(&self) -> bool {
         self.copied_view().is_some_and(|it| !it.watched.is_empty())
@@ -136,6 +155,13 @@ impl StagedJob {
     }
 }
 
+/// See the same fields of `StagedJob`.
+#[derive(Default)]
+struct ShownInputs {
+    shared_inputs: Option<SharedInputs>,
+    environments: Vec<String>,
+}
+
 /// The data that all stager threads share.
 #[derive(Clone)]
 pub(crate) struct StagingContext {
@@ -150,6 +176,8 @@ pub(crate) struct StagingContext {
     pub(crate) storage: StorageList,
     /// `None` if the settings name no masters.
     pub(crate) masters: Option<MasterQueries>,
+    /// `None` without masters or a mount.
+    pub(super) read_hints: Option<ReadHints>,
     /// False if no master will ever report storage nodes.
     pub(crate) may_learn_storage: bool,
     pub(crate) user_rules: UserRules,
@@ -256,6 +284,17 @@ pub(crate) struct InputFile {
     pub(crate) sparse_files: Vec<SparseFile>,
 }
 
+impl InputFile {
+    /// All of its stored file.
+    pub(super) fn wanted(&self) -> Wanted {
+        Wanted {
+            file: self.address.file,
+            hash: self.hash,
+            length: self.file_length,
+        }
+    }
+}
+
 impl Stager {
     /// Stages a job. The error says what could not be fetched.
     fn run(&mut self, job: &JobDetails, isolation: Isolation) -> Result<StagedJob, InputError> {
@@ -277,6 +316,7 @@ impl Stager {
         // Submitting the job may have stored a damaged input again.
         self.context.supplier.retry_damaged();
         let (mut layout, mut staged) = self.job_layout(job, isolation)?;
+        staged.factors = self.small_factors(job);
         staged.keys = job
             .spec
             .cache
@@ -302,7 +342,9 @@ impl Stager {
         let can_enter = isolation.is_confined() || geteuid().is_root();
         staged.is_written = self.context.mount.is_none() || !can_enter || staged.withholds_rows();
         staged.copy_size = self.copy_size(&layout, &staged, isolation)?;
-        staged.shared_inputs = self.show(job, layout, &staged, isolation, None)?;
+        let shown = self.show(job, layout, &staged, isolation, None)?;
+        staged.shared_inputs = shown.shared_inputs;
+        staged.environments = shown.environments;
         self.check_room_for_copy(staged.copy_size)?;
 
         self.write_program(job)
@@ -346,8 +388,9 @@ impl Stager {
             run.own_paths = layout.in_slot().map(|(path, _)| path.to_vec()).collect();
             run.own_copy_size = self.copy_size(&layout, &run.staged, isolation)?;
             let base = Some(run.job.id);
-            let shared = self.show(&run.job, layout, &run.staged, isolation, base)?;
-            run.shared_inputs.extend(shared);
+            let shown = self.show(&run.job, layout, &run.staged, isolation, base)?;
+            run.shared_inputs.extend(shown.shared_inputs);
+            run.own_environments = Some(shown.environments);
         }
         if let Some(service) = &run.job.additions.service {
             volumes::provide(&self.context.directory, run.job.id, service)?;
@@ -373,8 +416,7 @@ impl Stager {
         Ok(run)
     }
 
-    /// Makes inputs available under the id `self.job`, on top of those of `base`. Returns their
-    /// state if programs could change them.
+    /// Makes inputs available under the id `self.job`, on top of those of `base`.
     fn show(
         &self,
         job: &JobDetails,
@@ -382,7 +424,7 @@ impl Stager {
         staged: &StagedJob,
         isolation: Isolation,
         base: Option<JobId>,
-    ) -> Result<Option<SharedInputs>, InputError> {
+    ) -> Result<ShownInputs, InputError> {
         // An input replaces what those above it have at its path.
         layout
             .files
@@ -395,18 +437,19 @@ impl Stager {
             if isolation.layer == WorkLayer::Copies {
                 self.fetch_ahead(layout.in_slot().map(|(_, input)| input))?;
             }
-            self.publish(job, layout, base, mount)?;
-            return Ok(None);
+            return Ok(ShownInputs {
+                environments: self.publish(job, layout, base, mount)?,
+                shared_inputs: None,
+            });
         }
 
         self.write_out(job, &layout, base)?;
-        if isolation.is_confined() || !shows_inputs(job) {
-            return Ok(None);
+        let mut shown = ShownInputs::default();
+        if !isolation.is_confined() && shows_inputs(job) {
+            let written = self.context.directory.staged_files(self.job);
+            shown.shared_inputs = Some(SharedInputs::record(&written.join(as_path(WORK_PLACE)))?);
         }
-        let written = self.context.directory.staged_files(self.job);
-        Ok(Some(SharedInputs::record(
-            &written.join(as_path(WORK_PLACE)),
-        )?))
+        Ok(shown)
     }
 
     /// Refuses a stored tree or listing that names files which the job's owner may not read. Anyone
@@ -470,7 +513,7 @@ impl Stager {
         layout: InputLayout,
         base: Option<JobId>,
         mount: &Mount,
-    ) -> Result<(), InputError> {
+    ) -> Result<Vec<String>, InputError> {
         let InputLayout {
             view,
             files,
@@ -492,17 +535,9 @@ impl Stager {
             let is_stored = input.tree.is_none() && input.file_length != Some(0);
             let is_whole =
                 is_stored && (input.file_length.is_some() || input.address.piece.is_none());
-            if is_whole
-                && (length <= AWAITED_SIZE_MAX || job.spec.inputs.prefetch)
-                && spend(&mut budget, length)
-            {
+            if is_whole && length <= AWAITED_SIZE_MAX && spend(&mut budget, length) {
                 // Request all of them first, so that they are fetched in parallel.
-                let wanted = Wanted {
-                    file,
-                    hash: input.hash,
-                    length: input.file_length,
-                };
-                self.context.supplier.want(wanted, Fetching::Whole);
+                self.context.supplier.want(input.wanted(), Fetching::Whole);
             }
         }
 
@@ -519,16 +554,8 @@ impl Stager {
         }
 
         let trees = inputs.iter().flat_map(|input| input.kind.trees());
-        for (file, hash, length) in trees.flat_map(|tree| tree.files()) {
+        for (file, ..) in trees.flat_map(|tree| tree.files()) {
             cache.need_for(self.job, file);
-            if job.spec.inputs.prefetch && spend(&mut budget, length) {
-                let wanted = Wanted {
-                    file,
-                    hash: Some(hash),
-                    length: Some(length),
-                };
-                self.context.supplier.want(wanted, Fetching::Whole);
-            }
         }
 
         inputs.extend(directories.into_iter().map(|path| PublishedInput {
@@ -638,7 +665,7 @@ impl Stager {
             return Ok(tree.clone());
         }
         let mut bytes = Vec::new();
-        self.open_whole(input.address.file, input.hash)?
+        self.open_wanted(input.wanted())?
             .take(SIZE_MAX + 1)
             .read_to_end(&mut bytes)?;
         Ok(bytes)
@@ -647,18 +674,35 @@ impl Stager {
     /// Fetches the whole file into the cache unless it is there, and opens it. It stays readable if
     /// it is evicted.
     pub(super) fn open_whole(&self, file: FileId, hash: Option<Hash>) -> Result<File, InputError> {
+        self.open_wanted(Wanted {
+            file,
+            hash,
+            length: None,
+        })
+    }
+
+    /// Like `open_whole`. It saves a round trip if the length is known.
+    pub(super) fn open_wanted(&self, wanted: Wanted) -> Result<File, InputError> {
+        let Wanted { file, hash, .. } = wanted;
         let cache = &self.context.cache;
         cache.with_all_blocks(file, || {
             if !cache.holds(file, hash) {
-                let length = self.fetch(file, hash, None, NeededData::Length)?;
+                let length = self.length_of(wanted)?;
                 self.check_room(
                     "the file needs",
                     length.saturating_sub(cache.store.size_on_disk(file)),
                 )?;
-                self.fetch(file, hash, None, NeededData::Whole)?;
+                self.fetch(file, hash, Some(length), NeededData::Whole)?;
             }
             cache.open(file, hash).map_err(InputError::temporary)
         })
+    }
+
+    fn length_of(&self, wanted: Wanted) -> Result<u64, InputError> {
+        match wanted.length {
+            Some(length) => Ok(length),
+            None => self.fetch(wanted.file, wanted.hash, None, NeededData::Length),
+        }
     }
 
     /// Waits until the cache has the required part of the file, and returns the length of the whole
@@ -692,7 +736,7 @@ impl Stager {
     ) -> Result<(), InputError> {
         let Wanted { file, hash, .. } = wanted;
         let _pin = CachePin::new(&*self.context.cache, file);
-        let file_length = self.fetch(file, hash, wanted.length, NeededData::Length)?;
+        let file_length = self.length_of(wanted)?;
         let end = offset.checked_add(length).filter(|end| *end <= file_length);
         let end = end.ok_or_else(|| beyond_end(file_length, offset, length))?;
 
@@ -702,7 +746,7 @@ impl Stager {
             self.fetch(
                 file,
                 hash,
-                wanted.length,
+                Some(file_length),
                 NeededData::Range {
                     offset: at,
                     length: bytes.len() as u64,
@@ -767,7 +811,7 @@ fn program_time() -> EntryTime {
 }
 
 /// Takes `bytes` from the budget if it has so many.
-pub(super) fn spend(budget: &mut u64, bytes: u64) -> bool {
+fn spend(budget: &mut u64, bytes: u64) -> bool {
     let is_covered = bytes <= *budget;
     if is_covered {
         *budget -= bytes;

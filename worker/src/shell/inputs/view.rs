@@ -10,16 +10,17 @@ use std::time::Duration;
 use content::view::{CopyChoice, Found, LayerEntry, NodeContent, View, ViewNode};
 use wire::job::{MountKind, ROOT_PATH, WORK_DIRECTORY, as_path, check_path};
 use wire::query::AskView;
-use wire::view::{ALL_FILES, Copying, JobView, ROWS_LAYER_PATH};
+use wire::view::{ALL_FILES, Copying, JobView};
 use wire::{EntryKind, FileAddress, FileId};
 
 use super::copied_view::{CopiedView, input_path};
+use super::fetch_ahead::range_of;
 use super::layout::{part_of, stored_input};
 use super::stage::{InputFile, Stager, StagingContext};
 use crate::core::{Disturbance, JobDetails};
 use crate::mount::{
-    FetchedNews, InputKind, InputTree, MountedView, PATIENCE_MIN, PublishedInput, TreeBytes,
-    ViewSource,
+    AWAITED_SIZE_MAX, FetchedNews, InputKind, InputTree, LayerRole, MountedView, PATIENCE_MIN,
+    PublishedInput, TreeBytes, ViewSource,
 };
 use crate::shell::directory::{VIEW_PLACE, WORK_PLACE, place_of};
 use crate::shell::runs::chunk_run::ChunkRun;
@@ -67,16 +68,14 @@ impl Stager {
         spec: &JobView,
         isolation: Isolation,
     ) -> Result<StagedView, InputError> {
-        let mut layers = Vec::new();
-        let mut rows_layer = None;
+        let mut inputs = Vec::new();
         for (position, input) in job.spec.inputs.files.iter().enumerate() {
-            if input.path == ROWS_LAYER_PATH {
-                rows_layer = Some(layers.len());
-            }
             if input.is_layer() {
-                layers.push(self.read_layer(job, &stored_input(job, position))?);
+                inputs.push((stored_input(job, position), LayerRole::of(&input.path)));
             }
         }
+        let rows_layer = inputs.iter().position(|(_, role)| *role == LayerRole::Rows);
+        let mut layers = self.read_layers(job, &inputs)?;
 
         let mut mounted = None;
         if isolation.view != Some(ViewMode::Copied) {
@@ -87,6 +86,12 @@ impl Stager {
                 job: job.clone(),
             });
             mounted = Some(Arc::new(MountedView::new(job.id, spec.clone(), source)));
+
+            if let Some(hints) = &self.context.read_hints {
+                for layer in layers.iter().filter(|layer| layer.is_environment()) {
+                    hints.note_use(job, self.owner(job), layer);
+                }
+            }
         } else if spec.copying == Copying::AfterAsking {
             layers.extend(self.ask_for_all(job, spec)?);
         }
@@ -107,24 +112,39 @@ impl Stager {
         Ok(staged)
     }
 
-    fn read_layer(
+    /// Fetches all layers at once, and asks the masters about all their files at once.
+    fn read_layers(
         &self,
         job: &JobDetails,
-        input: &InputFile,
-    ) -> Result<Arc<InputTree>, InputError> {
-        let read = || {
-            self.context.cache.need_for(job.id, input.address.file);
-            let bytes = TreeBytes(Arc::new(self.read_tree(input)?));
-            let layer = InputTree::decode_layer(input.address.file, bytes);
-            let layer = layer.map_err(InputError::lasting)?;
-
-            self.check_parts(job, layer.tree().files())?;
-            for (file, ..) in layer.files() {
-                self.context.cache.need_for(job.id, file);
+        inputs: &[(InputFile, LayerRole)],
+    ) -> Result<Vec<Arc<InputTree>>, InputError> {
+        let cache = &self.context.cache;
+        let mut missing = Vec::new();
+        for (input, _) in inputs {
+            cache.need_for(job.id, input.address.file);
+            if !cache.holds(input.address.file, input.hash) {
+                missing.extend(range_of(input).filter(|it| it.length <= AWAITED_SIZE_MAX));
             }
-            Ok(Arc::new(layer))
-        };
-        read().map_err(|error: InputError| error.about(input.address))
+        }
+        self.context.supplier.list(missing);
+
+        let mut layers = Vec::new();
+        let mut parts = Vec::new();
+        for (input, role) in inputs {
+            let layer = self.read_tree(input).and_then(|bytes| {
+                InputTree::decode_layer(input.address.file, TreeBytes(Arc::new(bytes)), *role)
+                    .map_err(InputError::lasting)
+            });
+            let layer = layer.map_err(|error| error.about(input.address))?;
+            parts.extend_from_slice(layer.tree().files());
+            layers.push(Arc::new(layer));
+        }
+
+        self.check_parts(job, &parts)?;
+        for part in &parts {
+            cache.need_for(job.id, part.file());
+        }
+        Ok(layers)
     }
 
     /// See `ViewSource::ask`.
@@ -140,11 +160,11 @@ impl Stager {
             paths,
         })?;
 
-        let read = |&file: &FileId| {
+        let input = |&file: &FileId| {
             let address = FileAddress { file, piece: None };
-            self.read_layer(job, &InputFile::new(address, Vec::new()))
+            (InputFile::new(address, Vec::new()), LayerRole::Other)
         };
-        let layers = news.layers.iter().map(read).collect::<Result<_, _>>()?;
+        let layers = self.read_layers(job, &Vec::from_iter(news.layers.iter().map(input)))?;
         Ok(FetchedNews { news, layers })
     }
 

@@ -18,6 +18,7 @@ use wire::job::{RESERVED_PATH, ROOT_PATH, as_path};
 use wire::tree::{EntryTime, Tree, TreeFile};
 use wire::{ChunkRange, JobId};
 
+use super::fetch_ahead::FetchAhead;
 use super::input_tree::CacheReader;
 use super::layout::InputLayout;
 use super::stage::{InputFile, Stager};
@@ -154,17 +155,18 @@ impl Stager {
         }
         // Each file passes through the cache.
         self.check_room("the inputs need", total.saturating_add(largest))?;
-        self.fetch_ahead(files.iter().copied())?;
+        let mut ahead = self.fetch_ahead(files.iter().copied())?;
 
         let root = DirectoryHandle::open(staged)?;
         for (input, tree) in files.iter().zip(trees) {
             clear_way(staged, &input.path)?;
+            ahead.reach(input.address.file);
             let written =
                 root.entry(&input.path)
                     .map_err(InputError::from)
                     .and_then(|to| match tree {
                         Some((tree, listing)) => {
-                            self.write_tree(&tree, listing.as_ref(), &to, &input.path)
+                            self.write_tree(&tree, listing.as_ref(), &to, &input.path, &mut ahead)
                         }
                         None => self.write_input(input, &to),
                     });
@@ -204,8 +206,10 @@ impl Stager {
         listing: Option<&Listing>,
         to: &DirectoryEntry,
         name: &[u8],
+        ahead: &mut FetchAhead<'_>,
     ) -> Result<(), InputError> {
         let open = |stored: &TreeFile| {
+            ahead.reach(stored.file());
             let _pin = CachePin::new(&*self.context.cache, stored.file());
             listing.map_or(Ok(()), |listing| {
                 listing.restore(stored.file(), &self.reader())

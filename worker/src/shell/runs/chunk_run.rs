@@ -17,6 +17,8 @@ use super::images::UnpackedImage;
 use super::isolation::environments_in;
 use super::user::UnixUser;
 use crate::core::{JobDetails, KeyedRun};
+use crate::mount::HOLLOW_NAME;
+use crate::mount::mount_table::MountKind;
 use crate::shell::directory::Directory;
 use crate::shell::inputs::stage::StagedJob;
 
@@ -47,6 +49,8 @@ pub(crate) struct ChunkRun {
     pub(crate) staged: Arc<StagedJob>,
     /// The inputs that only this chunk has, in the form of `CopyOrder::renewed`.
     pub(crate) own_paths: Vec<Vec<u8>>,
+    /// Replaces `StagedJob::environments` if it has such inputs.
+    pub(crate) own_environments: Option<Vec<String>>,
     /// Bytes that a copy of those inputs takes, if the run has copies.
     pub(crate) own_copy_size: u64,
     /// The directories of its inputs that programs could change.
@@ -79,6 +83,7 @@ impl ChunkRun {
             row: TableRow::default(),
             staged: Arc::default(),
             own_paths: Vec::new(),
+            own_environments: None,
             own_copy_size: 0,
             shared_inputs: Vec::new(),
             keyed: None,
@@ -106,6 +111,23 @@ impl ChunkRun {
     /// The same with the inputs that only this chunk has.
     pub(crate) fn own_files(&self, directory: &Directory) -> PathBuf {
         self.files(self.inputs, directory)
+    }
+
+    /// See `StartProgram::layers`.
+    pub(crate) fn layers(&self, directory: &Directory) -> Vec<PathBuf> {
+        let own = self.own_environments.as_ref();
+        let names = own.unwrap_or(&self.staged.environments);
+        let Some(mount) = directory.mount.as_ref().filter(|_| !names.is_empty()) else {
+            return Vec::new();
+        };
+
+        let mut layers = vec![self.own_files(directory).join(HOLLOW_NAME)];
+        layers.extend(
+            names
+                .iter()
+                .map(|name| MountKind::Quiet.path(mount).join(name)),
+        );
+        layers
     }
 
     fn files(&self, inputs: JobId, directory: &Directory) -> PathBuf {

@@ -65,12 +65,9 @@ impl Shell {
             run.inputs = JobId::now();
         }
 
-        let table = &run.job.spec.table;
-        let has_stored_row = table.is_stored();
-        if !has_stored_row {
-            let row = table.row(run.chunk_number(), |_, _| Err(String::new()));
-            run.row = row.expect("the table was checked, and nothing of it is stored");
-        }
+        let row = run.staged.row(&run.job.spec.table, run.chunk_number());
+        let lacks_row = row.is_none();
+        run.row = row.unwrap_or_default();
 
         // Never start a run without its image: the command would run directly on this machine.
         let image = run.job.spec.inputs.image.map(|position| {
@@ -83,7 +80,7 @@ impl Shell {
 
         let has_secrets = !run.job.spec.command.secrets.is_empty();
         run.proof = has_secrets.then(|| self.core.proof_for(index)).flatten();
-        let needs_files = has_stored_row
+        let needs_files = lacks_row
             || run.inputs != run.job.id
             || run.job.additions.service.is_some()
             || run.job.spec.cache.is_some()

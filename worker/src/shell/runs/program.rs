@@ -108,6 +108,11 @@ impl BaseEnvironment {
             run: run.id,
             program: c_string(run.relocated(program.as_os_str().as_bytes(), &zg))?,
             machine_overlay: overlay.as_deref().map(c_path).transpose()?,
+            layers: run
+                .layers(directory)
+                .iter()
+                .map(|layer| c_path(layer))
+                .collect::<Result<_, _>>()?,
             work_inputs: Some(c_path(&slot.isolation.folder_place(&spec.project))?),
             home: home.map(c_path).transpose()?,
             placeholders: copied.map(|(copied, view)| copied.order(view, slot.isolation, &zg)),

@@ -8,11 +8,12 @@ use client::quantity::size_text;
 use client::report::Failure;
 use client::request::Text;
 use wire::job::MountKind;
-use wire::view::{LAYERS_PATH, ROWS_LAYER_PATH};
+use wire::view::{LAYERS_PATH, ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
 
-use super::{BUDGET, SOFTWARE_LAYER_PATH, ViewPlanner};
+use super::{BUDGET, ViewPlanner};
 use crate::local::LocalInput;
 use crate::project::mount;
+use crate::view::bytecode;
 use crate::view::parts::{Part, SMALL_SIZE_MAX, divide, size_of_file};
 use crate::view::records::Hints;
 use crate::view::rules::{Rule, shipped_rules};
@@ -55,8 +56,13 @@ impl ViewPlanner<'_> {
         }
 
         let real = self.scan[id].path.clone();
+        let shown = self.files.here.shown(&real);
+        // A project may bring any program. It runs here only if the user has activated it.
+        let untrusted = (!self.wanted.active.contains(path)).then_some(self.folder);
+        bytecode::compile(&real, &shown, untrusted, self.files.notes);
+
         let number = (self.layers.len() + 1).to_string();
-        let title = Some(self.files.here.shown(&real));
+        let title = Some(shown);
         let layer = self.add_layer(
             &[SOFTWARE_LAYER_PATH, number.as_bytes()].concat(),
             &real,

@@ -206,7 +206,8 @@ impl Checkups<'_> {
 
             let mut found = Vec::new();
             if result.entry.kind == EntryKind::File && result.entry.length == content.len() as u64 {
-                self.connection.read_result(result, &mut found)?;
+                let mut list = self.connection.result_list([result]);
+                self.connection.read_result(&mut list, result, &mut found)?;
             }
             if found != content.as_bytes() {
                 return Ok(Some(format!("the {what} has the wrong content")));

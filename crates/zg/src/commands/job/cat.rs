@@ -37,11 +37,12 @@ impl CatCommand {
         let mut stdout = io::stdout().lock();
         let mut count = 0;
         while let Some(page) = pages.next(connection)? {
+            let mut list = connection.result_list(&page);
             for result in page
                 .iter()
                 .filter(|result| result.entry.kind == EntryKind::File)
             {
-                connection.read_result(result, &mut stdout)?;
+                connection.read_result(&mut list, result, &mut stdout)?;
                 count += 1;
             }
         }

@@ -49,29 +49,26 @@ impl LogsCommand {
                 survive_restarts(connection, output, job.number);
             }
 
-            for chunk in &chunks {
-                let mut streams = options.streams(table.as_ref(), job.array.number(chunk.chunk));
+            let is_stored = |chunk: &ChunkRecord| options.is_stored(chunk);
+            for chunks_alike in chunks.chunk_by(|one, next| is_stored(one) && is_stored(next)) {
+                let chunk = &chunks_alike[0];
+                if is_stored(chunk) {
+                    print_stored(connection, &job, chunks_alike, options, table.as_ref())?;
+                    continue;
+                }
+
                 // A running chunk may be listed as waiting, because masters track only the first
                 // thousand running ranges. So if only one chunk is selected, try to read its output
                 // even if it is listed as waiting.
-                if chunk.state.is_terminal()
-                    || options
-                        .attempt
-                        .is_some_and(|attempt| attempt < chunk.attempt)
-                {
-                    print_stored(connection, &job, chunk, options.attempt, &mut streams)?;
-                } else if options.follow || chunks.len() == 1 || chunk.state == ChunkState::Running
-                {
-                    exit = exit.max(print_running(
-                        connection,
-                        &job,
-                        chunk,
-                        options.follow,
-                        &mut streams,
-                    )?);
-                }
-                for PrintedStream { to, label, .. } in &mut streams {
-                    label.finish(to).map_err(ReadError::Output)?;
+                if options.follow || chunks.len() == 1 || chunk.state == ChunkState::Running {
+                    let mut streams =
+                        options.streams(table.as_ref(), job.array.number(chunk.chunk));
+                    let code =
+                        print_running(connection, &job, chunk, options.follow, &mut streams)?;
+                    exit = exit.max(code);
+                    for PrintedStream { to, label, .. } in &mut streams {
+                        label.finish(to).map_err(ReadError::Output)?;
+                    }
                 }
             }
         }
@@ -99,6 +96,11 @@ pub struct LogOptions {
 }
 
 impl LogOptions {
+    /// True if the wanted attempt of a chunk has ended.
+    fn is_stored(self, chunk: &ChunkRecord) -> bool {
+        chunk.state.is_terminal() || self.attempt.is_some_and(|attempt| attempt < chunk.attempt)
+    }
+
     fn streams(self, table: Option<&LoadedTable>, number: u64) -> Vec<PrintedStream> {
         let printed = |stream, to| PrintedStream {
             stream,
@@ -129,23 +131,32 @@ struct PrintedStream {
 fn print_stored(
     connection: &mut Connection,
     job: &JobRecord,
-    chunk: &ChunkRecord,
-    attempt: Option<u32>,
-    streams: &mut [PrintedStream],
+    chunks: &[ChunkRecord],
+    options: LogOptions,
+    table: Option<&LoadedTable>,
 ) -> Result<(), Failure> {
-    let run = connection.attempt_of(job.job, chunk, attempt)?;
-    if let (None, Some(attempt)) = (&run, attempt) {
-        let number = job.array.number(chunk.chunk);
-        let message = format!("attempt {attempt} of chunk {number} left no output");
-        return Err(Failure::new(ErrorCode::NotFound, message)
-            .hint(format!("See: zg chunk info {}.{number}", job.number)));
+    let runs = connection.attempts_of(job.job, chunks, options.attempt)?;
+    let address = |run: &ChunkRecord, stream| run.result?.bundle?.stream(stream);
+
+    let streams = options.streams(None, 0);
+    let mut pieces = Vec::new();
+    for run in runs.iter().flatten() {
+        pieces.extend(streams.iter().filter_map(|it| address(run, it.stream)));
     }
-    let bundle = run
-        .and_then(|run| run.result)
-        .and_then(|result| result.bundle);
-    for PrintedStream { stream, to, label } in streams {
-        if let Some(address) = bundle.and_then(|bundle| bundle.stream(*stream)) {
-            connection.read_to(address, &mut label.writer(to))?;
+    let mut list = connection.piece_list(pieces);
+
+    for (chunk, run) in chunks.iter().zip(&runs) {
+        let number = job.array.number(chunk.chunk);
+        if let (None, Some(attempt)) = (run, options.attempt) {
+            let message = format!("attempt {attempt} of chunk {number} left no output");
+            return Err(Failure::new(ErrorCode::NotFound, message)
+                .hint(format!("See: zg chunk info {}.{number}", job.number)));
+        }
+
+        for PrintedStream { stream, to, label } in &mut options.streams(table, number) {
+            if let Some(address) = run.as_ref().and_then(|run| address(run, *stream)) {
+                connection.read_piece(&mut list, address, &mut label.writer(to))?;
+            }
             label.finish(to).map_err(ReadError::Output)?;
         }
     }

@@ -4,11 +4,11 @@ use std::io::{self, Write};
 
 use clap::Args;
 use client::selected::select_chunks;
-use client::{ChunkSelector, Connection, ReadError};
+use client::{ChunkSelector, ClientError, ReadError};
 use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};
+use terminal::output::eprint;
 use wire::record::ChunkRecord;
-use wire::{ChunkState, OutputStream};
 
 use crate::ui::jobs::row_json;
 
@@ -57,11 +57,23 @@ impl TableCommand {
         )
         .map_err(failed)?;
 
+        let chunks = select_chunks(connection, &job, selector)?;
+        let mut list = connection.last_line_list(&chunks);
         let mut values = Vec::new();
-        for chunk in select_chunks(connection, &job, selector)? {
+        let mut exit = 0;
+        for chunk in chunks {
             let number = job.array.number(chunk.chunk);
             let row = table.row(number)?;
-            let outcome = outcome(connection, &chunk);
+            let last_line = match connection.last_line(&mut list, &chunk) {
+                Err(error @ ClientError::Refused { .. }) => {
+                    let name = format!("{}.{number}", job.number);
+                    eprint(&format!("zg: cannot read the output of {name}: {error}\n"));
+                    exit = 1;
+                    None
+                }
+                read => read?,
+            };
+            let outcome = outcome(&chunk, last_line);
 
             let cells = row
                 .0
@@ -81,18 +93,12 @@ impl TableCommand {
 
         text.flush().map_err(ReadError::Output)?;
         output.value("rows", values.into(), String::new);
-        Ok(0)
+        Ok(exit)
     }
 }
 
 /// The values of the `OUTCOME` columns.
-fn outcome(connection: &mut Connection, chunk: &ChunkRecord) -> [Value; 5] {
-    let error = (chunk.state == ChunkState::Failed)
-        .then(|| connection.last_lines(chunk, OutputStream::Error, 1).pop());
-    let last_line = error
-        .flatten()
-        .or_else(|| connection.last_lines(chunk, OutputStream::Output, 1).pop());
-
+fn outcome(chunk: &ChunkRecord, last_line: Option<String>) -> [Value; 5] {
     let result = chunk.result;
     [
         json!(chunk.state.word()),

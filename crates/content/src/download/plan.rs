@@ -1,0 +1,140 @@
+//! Joins the ranges of a list into spans, each of which is requested as one.
+//!
+//! The outputs of chunks that have ended together are neighbours in one stored file, but a list in
+//! the order of the chunks alternates between the files of all workers. So a range may join any
+//! recent span, which then stays in memory until its last range is read.
+
+use std::collections::BTreeMap;
+
+use wire::limit::{BLOCK_SIZE, MIB};
+use wire::tree::{Entry, TreeFile};
+use wire::{FileAddress, FileId, Hash};
+
+/// Bytes between two ranges that are fetched to save a request.
+const GAP_MAX: u64 = 16 * 1024;
+/// Bytes of the spans that further ranges may join.
+const RECENT_SIZE_MAX: u64 = 16 * MIB as u64;
+
+/// Bytes of a stored file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StoredRange {
+    pub file: FileId,
+    pub offset: u64,
+    pub length: u64,
+    pub check: RangeCheck,
+}
+
+/// Who verifies a range.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RangeCheck {
+    /// The download does. The range is all of the file with this hash.
+    Hash(Hash),
+    /// The storage node does, before it sends the range.
+    Holder,
+    /// The caller does. So the range may come from a copy that is damaged elsewhere.
+    Caller,
+}
+
+impl StoredRange {
+    pub fn of_file(hash: Hash, length: u64) -> Self {
+        Self {
+            file: FileId::of(hash),
+            offset: 0,
+            length,
+            check: RangeCheck::Hash(hash),
+        }
+    }
+
+    /// `None` if the address is that of a whole file, whose length it does not tell.
+    pub fn of_piece(address: FileAddress, check: RangeCheck) -> Option<Self> {
+        let (offset, length) = address.piece?;
+        Some(Self {
+            file: address.file,
+            offset,
+            length,
+            check,
+        })
+    }
+
+    /// The content of a tree's entry, which lies in `file`.
+    pub fn of_entry(entry: &Entry, file: &TreeFile) -> Self {
+        let whole = Self::of_file(file.hash, file.length.get());
+        if entry.length() == whole.length {
+            return whole;
+        }
+
+        Self {
+            file: whole.file,
+            offset: entry.place().map_or(0, |(_, offset)| offset),
+            length: entry.length(),
+            check: RangeCheck::Holder,
+        }
+    }
+
+    pub fn address(&self) -> FileAddress {
+        FileAddress {
+            file: self.file,
+            piece: self.hash().is_none().then_some((self.offset, self.length)),
+        }
+    }
+
+    pub(super) fn hash(&self) -> Option<Hash> {
+        match self.check {
+            RangeCheck::Hash(hash) => Some(hash),
+            RangeCheck::Holder | RangeCheck::Caller => None,
+        }
+    }
+
+    /// The span that covers two pieces of one file, if they are near and fit into a block.
+    fn join(&self, other: &Self) -> Option<Self> {
+        let offset = self.offset.min(other.offset);
+        let own_end = self.offset.checked_add(self.length)?;
+        let length = own_end.max(other.offset.checked_add(other.length)?) - offset;
+
+        let is_joined = self.check == other.check
+            && self.hash().is_none()
+            && length <= BLOCK_SIZE as u64
+            && length <= self.length + other.length + GAP_MAX;
+        is_joined.then_some(Self {
+            offset,
+            length,
+            ..*self
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Span {
+    pub(super) range: StoredRange,
+    /// Position in the list of the last range that lies in it.
+    pub(super) last: usize,
+}
+
+/// Returns the spans in the order of their first ranges, and the position of each range's span.
+pub(super) fn plan(ranges: &[StoredRange]) -> (Vec<Span>, Vec<usize>) {
+    let mut spans: Vec<Span> = Vec::new();
+    let mut span_of = Vec::with_capacity(ranges.len());
+    // The latest span of each file.
+    let mut recent = BTreeMap::<FileId, usize>::new();
+    let mut recent_size = 0_u64;
+
+    for (last, &range) in ranges.iter().enumerate() {
+        if recent_size > RECENT_SIZE_MAX {
+            recent.clear();
+            recent_size = 0;
+        }
+
+        if let Some(&position) = recent.get(&range.file)
+            && let Some(range) = spans[position].range.join(&range)
+        {
+            recent_size += range.length - spans[position].range.length;
+            spans[position] = Span { range, last };
+        } else {
+            recent_size = recent_size.saturating_add(range.length);
+            recent.insert(range.file, spans.len());
+            spans.push(Span { range, last });
+        }
+        span_of.push(recent[&range.file]);
+    }
+    (spans, span_of)
+}

@@ -1,0 +1,162 @@
+//! Compiles the Python modules of an environment that have no bytecode, before it is stored.
+//!
+//! uv writes none when it installs. Locally, the first import makes up for that. On a cluster every
+//! chunk would compile again, because what it writes into an environment is not kept.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::thread;
+
+use client::report::Notes;
+use client::{cache_directory, replace_cached};
+use rustix::fs::{Access, access};
+
+use super::software::libraries;
+
+/// A process is started for so many modules, up to one for each CPU.
+const MODULES_PER_PROCESS: usize = 50;
+
+/// `shown` names the environment in notes. No interpreter below `untrusted` is started.
+pub(super) fn compile(
+    environment: &Path,
+    shown: &str,
+    untrusted: Option<&Path>,
+    notes: &dyn Notes,
+) {
+    for library in libraries(environment) {
+        let Some(record) = record_of(&library) else {
+            continue;
+        };
+        if fs::read(&record).is_ok_and(|state| state == state_of(&library)) {
+            continue;
+        }
+
+        let python = python_of(environment, &library);
+        let python = python.filter(|path| untrusted.is_none_or(|it| !path.starts_with(it)));
+        let Some((python, ending)) = python.zip(ending_of(&library)) else {
+            continue;
+        };
+
+        let mut modules = Vec::new();
+        find_modules(&library, &ending, &mut modules);
+        let count = modules.len();
+        if count > 0 {
+            notes.note(&format!(
+                "zg: compiling {count} Python modules in {shown}, so that chunks need not"
+            ));
+            if let Err(error) = run(&python, &library, &modules) {
+                notes.note(&format!(
+                    "zg: cannot compile them, so chunks will start slower: {error}"
+                ));
+            }
+        }
+
+        // Some modules never compile. They are tried again only when the packages change.
+        let _ = replace_cached(&record, &state_of(&library));
+    }
+}
+
+/// The file with the state in which a library was last compiled.
+fn record_of(library: &Path) -> Option<PathBuf> {
+    let hash = content::hash_bytes(library.as_os_str().as_bytes());
+    Some(cache_directory()?.join(format!("compiled-{hash}")))
+}
+
+/// Changes when a package is installed or removed.
+fn state_of(library: &Path) -> Vec<u8> {
+    let packages = library.join("site-packages").metadata();
+    let state = packages.map(|it| (it.ino(), it.ctime(), it.ctime_nsec()));
+    format!("{:?}", state.ok()).into_bytes()
+}
+
+/// The real path of the interpreter. Started by that, it reads no settings of the environment.
+fn python_of(environment: &Path, library: &Path) -> Option<PathBuf> {
+    let name = library.file_name()?;
+    let real = environment.join("bin").join(name).canonicalize().ok()?;
+    let is_python = real.file_name()?.as_bytes().starts_with(b"python");
+    is_python.then_some(real)
+}
+
+/// How CPython's names of bytecode end for a library such as `lib/python3.12`.
+fn ending_of(library: &Path) -> Option<String> {
+    let version = library.file_name()?.to_str()?.strip_prefix("python")?;
+    let digits: String = version.chars().filter(char::is_ascii_digit).collect();
+    Some(format!(".cpython-{digits}.pyc"))
+}
+
+/// Adds the modules below a directory that have no bytecode. It follows no link.
+fn find_modules(directory: &Path, ending: &str, modules: &mut Vec<PathBuf>) {
+    let cache = directory.join("__pycache__");
+    for entry in directory.read_dir().into_iter().flatten().flatten() {
+        let Ok(kind) = entry.file_type() else {
+            continue;
+        };
+        let name = entry.file_name();
+        // The compiler reads one path from each line.
+        if name.as_bytes().contains(&b'\n') {
+            continue;
+        }
+
+        if kind.is_dir() && name != "__pycache__" {
+            find_modules(&entry.path(), ending, modules);
+        } else if let Some(stem) = name.as_bytes().strip_suffix(b".py") {
+            let bytecode = cache.join(OsStr::from_bytes(&[stem, ending.as_bytes()].concat()));
+            if kind.is_file() && !bytecode.exists() && !cache.is_symlink() {
+                modules.push(entry.path());
+            }
+        }
+    }
+}
+
+fn run(python: &Path, library: &Path, modules: &[PathBuf]) -> io::Result<()> {
+    access(library.join("site-packages"), Access::WRITE_OK)?;
+
+    let cpus = thread::available_parallelism().map_or(1, usize::from);
+    let count = cpus.min(modules.len().div_ceil(MODULES_PER_PROCESS));
+    let mut compilers = Vec::new();
+    for first in 0..count {
+        compilers.push(start(python, modules.iter().skip(first).step_by(count)));
+    }
+
+    // A compiler fails if one module has a syntax error, as examples in tests do.
+    for compiler in compilers {
+        compiler?.wait()?;
+    }
+    Ok(())
+}
+
+fn start<'a>(python: &Path, modules: impl Iterator<Item = &'a PathBuf>) -> io::Result<Child> {
+    // Isolated and without `site`, it runs no code of the environment's packages.
+    let mut compiler = Command::new(python)
+        .args([
+            "-I",
+            "-S",
+            "-X",
+            "utf8",
+            "-m",
+            "compileall",
+            "-qq",
+            "-i",
+            "-",
+        ])
+        .env_remove("SOURCE_DATE_EPOCH")
+        .current_dir("/")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()?;
+
+    let mut list = Vec::new();
+    for module in modules {
+        list.extend(module.as_os_str().as_bytes());
+        list.push(b'\n');
+    }
+    let mut input = compiler.stdin.take().expect("it is piped");
+    input.write_all(&list)?;
+    Ok(compiler)
+}

@@ -1,0 +1,63 @@
+//! Fetches what programs will probably read: the neighbours of what they read, and what they have
+//! read of an environment on other workers.
+
+use wire::FileId;
+use wire::view::LayerReads;
+
+use super::FileServer;
+use crate::lock;
+use crate::mount::input::InputTree;
+use crate::mount::kernel::Kernel;
+use crate::mount::neighbours::{WINDOW_MAX, blocks_of};
+
+/// Guesses take at most this part of the room for fetching ahead, because each tree has its own.
+const GUESS_DIVISOR: u64 = 8;
+
+impl<K: Kernel> FileServer<K> {
+    /// Notes that a program reads `length` bytes of a file from `offset` on.
+    pub(super) fn note_read(&self, inode: u64, offset: u64, length: u64, is_miss: bool) {
+        let Some((input, position)) = self.inodes().origin(inode) else {
+            return;
+        };
+        let tree = input.tree();
+        let entry = &tree.entries()[position];
+
+        if input.is_environment() {
+            let owner = self.inodes().attr(inode).map_or(0, |attr| attr.user);
+            let mut reads = lock(&self.reads);
+            let read = reads.entry((owner, input.file())).or_default();
+            read.extend(blocks_of(entry, offset, length));
+        }
+
+        let mut neighbours = lock(&input.neighbours);
+        if neighbours.note_read(tree, entry, (offset, length), is_miss) {
+            let window = WINDOW_MAX.min(self.cache.room_ahead() / GUESS_DIVISOR);
+            let guessed = neighbours.guess(tree, position, window).into_iter();
+            self.supplier
+                .list(guessed.filter_map(|block| input.block(block)).collect());
+        }
+    }
+
+    pub(in crate::mount) fn reads(&self, owner: u32, layer: FileId) -> LayerReads {
+        let reads = lock(&self.reads);
+        reads.get(&(owner, layer)).cloned().unwrap_or_default()
+    }
+
+    pub(in crate::mount) fn fetch_blocks(&self, layer: &InputTree, read: &LayerReads) {
+        let mut room = self.cache.room_ahead();
+
+        let mut ranges = Vec::new();
+        for range in read.blocks.iter().filter_map(|block| layer.block(*block)) {
+            let Some(rest) = room.checked_sub(range.length) else {
+                break;
+            };
+            room = rest;
+            ranges.push(range);
+        }
+        self.supplier.list(ranges);
+    }
+
+    pub(in crate::mount) fn evictions(&self) -> u64 {
+        self.cache.evictions()
+    }
+}

@@ -1,0 +1,229 @@
+//! Answers the kernel's reads, from the cache or once their blocks have arrived.
+
+use std::cell::RefCell;
+use std::io;
+use std::sync::Arc;
+
+use content::{Cached, FetchError, NeededData, Observation};
+
+use super::{Counts, FileServer, Pin, wanted};
+use crate::lock;
+use crate::mount::input::Content;
+use crate::mount::kernel::Kernel;
+use crate::supply::{Block, CachePin, InputError, Supplied};
+
+thread_local! {
+    /// A read buffer for each thread.
+    static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
+
+/// What the kernel asks for.
+#[derive(Clone, Copy)]
+pub(in crate::mount) struct ReadRequest {
+    pub(in crate::mount) inode: u64,
+    /// The process id that the kernel has reported.
+    pub(in crate::mount) reader: u32,
+    pub(in crate::mount) offset: u64,
+    /// Bytes.
+    pub(in crate::mount) size: u32,
+}
+
+/// The range of a stored file that answers a request.
+struct StoredRead {
+    content: Content,
+    offset: u64,
+    size: usize,
+    /// Set if the file is not open. Then only this read keeps it in the cache, and checks whether it
+    /// has changed.
+    pin: Option<Pin>,
+}
+
+impl StoredRead {
+    fn new(request: ReadRequest, content: Content, pin: Option<Pin>) -> Self {
+        let left = content.length.saturating_sub(request.offset);
+        Self {
+            content,
+            offset: content.offset + request.offset.min(content.length),
+            size: u64::from(request.size).min(left) as usize,
+            pin,
+        }
+    }
+}
+
+impl<K: Kernel> FileServer<K> {
+    /// Reads the open file with this number.
+    pub(in crate::mount) fn read(
+        self: &Arc<Self>,
+        number: u64,
+        request: ReadRequest,
+        reply: K::ReadReply,
+    ) {
+        let open_file = lock(&self.open).files.get(&number).cloned();
+        let Some(open_file) = open_file else {
+            return K::fail_read(reply, libc::EBADF);
+        };
+        let Some((cached, observation)) = &open_file.cached else {
+            return K::read(reply, &[]);
+        };
+
+        let read = StoredRead::new(request, open_file.content, None);
+        self.read_stored(request, read, cached, observation, reply);
+    }
+
+    /// Reads a file of the quiet mount, for which the kernel sends no opens.
+    pub(in crate::mount) fn read_unopened(
+        self: &Arc<Self>,
+        request: ReadRequest,
+        reply: K::ReadReply,
+    ) {
+        // No run has an environment that is not shown.
+        let Some(content) = self.inodes().content(request.inode) else {
+            return K::fail_read(reply, libc::ESTALE);
+        };
+        if content.length == 0 {
+            return K::read(reply, &[]);
+        }
+
+        // Pin the file before reading its state: an eviction would look like a change.
+        let pin = CachePin::new(self.cache.clone(), content.file);
+        let read = StoredRead::new(request, content, Some(pin));
+        let store = self.cache.store();
+        match store.cached(content.file, content.hash, content.file_length) {
+            Ok(cached) => self.read_stored(request, read, &cached, &cached.observe(), reply),
+            Err(error) => self.fail_read(request, content, error.into(), reply),
+        }
+    }
+
+    fn read_stored(
+        self: &Arc<Self>,
+        request: ReadRequest,
+        read: StoredRead,
+        cached: &Cached,
+        observation: &Observation,
+        mut reply: K::ReadReply,
+    ) {
+        let length = read.size as u64;
+        if length == 0 {
+            return K::read(reply, &[]);
+        }
+
+        if cached.holds(read.offset, length) {
+            match self.answer_read(&read, cached, observation, None, reply) {
+                Ok(()) => {
+                    if !cached.is_whole() {
+                        self.supplier.touched(cached.file, read.offset, length);
+                    }
+                    return self.note_read(request.inode, request.offset, length, false);
+                }
+                // The file was removed or changed since it was opened.
+                Err((back, error)) => {
+                    tracing::debug!(file = %cached.file, %error, "a cached file was removed or changed: fetching it again");
+                    reply = back;
+                }
+            }
+        }
+
+        self.fetch_and_answer(request, read, reply);
+        self.note_read(request.inode, request.offset, length, true);
+    }
+
+    fn fetch_and_answer(
+        self: &Arc<Self>,
+        request: ReadRequest,
+        read: StoredRead,
+        reply: K::ReadReply,
+    ) {
+        self.close_idle_files_if_evicted();
+        let content = read.content;
+        let need = NeededData::Range {
+            offset: read.offset,
+            length: read.size as u64,
+        };
+        let fail = |reply| K::fail_read(reply, libc::EIO);
+        let reply = self.waiting.add(request.reader, reply, fail);
+
+        let server = self.clone();
+        let then = move |answer: Result<Supplied<'_>, &FetchError>| {
+            let Some(reply) = reply.take() else { return };
+            let newest = match answer {
+                Ok(answer) => answer.recent_block,
+                Err(why) => return server.fail_read(request, content, why.into(), reply),
+            };
+
+            let store = server.cache.store();
+            let answered = match store.cached(content.file, content.hash, content.file_length) {
+                Ok(cached) => server.answer_read(&read, &cached, &cached.observe(), newest, reply),
+                Err(error) => Err((reply, io::Error::other(error))),
+            };
+            if let Err((reply, error)) = answered {
+                server.fail_read(request, content, InputError::temporary(error), reply);
+            }
+        };
+        self.supplier
+            .request(wanted(&content), need, self.read_timeout, then);
+    }
+
+    fn fail_read(
+        &self,
+        request: ReadRequest,
+        content: Content,
+        error: InputError,
+        reply: K::ReadReply,
+    ) {
+        self.failed(content.file, request.reader, error);
+        K::fail_read(reply, libc::EIO);
+    }
+
+    /// Answers a read from a recently fetched block or the cache file.
+    fn answer_read(
+        &self,
+        read: &StoredRead,
+        cached: &Cached,
+        observation: &Observation,
+        newest: Option<&Arc<Block>>,
+        reply: K::ReadReply,
+    ) -> Result<(), (K::ReadReply, io::Error)> {
+        let StoredRead { offset, size, .. } = *read;
+        let newest = newest.filter(|block| block.file == cached.file).cloned();
+        let block = newest.or_else(|| self.supplier.recent_block(cached.file, offset));
+
+        if let Some(block) = &block
+            && let Some(bytes) = block.covers(offset, size)
+        {
+            K::read(reply, bytes);
+            if block.offset + block.bytes.len() as u64 == offset + size as u64 {
+                self.supplier.free_block(block);
+            }
+        } else {
+            // The buffer is reused, and grows to at most 1 MiB, the kernel's largest request.
+            let mut buffer = BUFFER.take();
+            buffer.resize(buffer.len().max(size), 0);
+            if let Err(error) = read_checked(read, cached, observation, &mut buffer[..size]) {
+                return Err((reply, error));
+            }
+            K::read(reply, &buffer[..size]);
+            BUFFER.set(buffer);
+        }
+
+        Counts::add(&self.counts.bytes_served, size as u64);
+        Ok(())
+    }
+}
+
+/// Reads from the cache file, and checks for changes afterwards: the kernel would keep a wrong
+/// answer. For an incomplete file that is open, `check_for_change` does that.
+fn read_checked(
+    read: &StoredRead,
+    cached: &Cached,
+    observation: &Observation,
+    into: &mut [u8],
+) -> io::Result<()> {
+    let outcome = cached.read_at(into, read.offset);
+
+    let is_checked = observation.was_sealed() || read.pin.is_some();
+    let is_verified = || cached.holds(read.offset, read.size as u64);
+    if is_checked && (cached.was_touched_since(observation) || !is_verified()) {
+        return Err(io::Error::other("the file was changed"));
+    }
+    outcome
+}

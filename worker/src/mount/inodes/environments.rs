@@ -1,0 +1,101 @@
+//! The inodes of the quiet mount, which shows each environment by itself.
+//!
+//! The directories of a view are new for each job, so the kernel would look up every module again.
+//! In the quiet mount an environment keeps its inodes, and with them all that the kernel knows. The
+//! overlay of a run has it as a further lower layer, below a *hollow* copy of the job's inputs, in
+//! which the directories of the environment are empty:
+//!
+//! ```text
+//! <mount>/job/<job uuid>/.hollow/view/home/ann/.venv/
+//! <quiet mount>/<number>/view/home/ann/.venv/lib/...
+//! ```
+
+use std::sync::Arc;
+
+use wire::JobId;
+use wire::job::as_path;
+
+use super::{
+    HOLLOW_BIT, Inode, InodeTable, InputTree, JobInodes, Lookup, OWNER_SHIFT, parsed, split,
+};
+use crate::shell::directory::VIEW_PLACE;
+
+/// The name of the hollow copy of `zg` in the directory of a job.
+pub const HOLLOW_NAME: &str = ".hollow";
+/// An overlay has a limit of lower layers, and each makes it slower.
+const ENVIRONMENTS_MAX: usize = 16;
+
+/// The layers that the quiet mount shows, for a view at this path among the inputs.
+pub(super) fn of_view(layers: &[Arc<InputTree>], path: &[u8]) -> Vec<Arc<InputTree>> {
+    let mut environments: Vec<Arc<InputTree>> = Vec::new();
+    for layer in layers.iter().filter(|layer| layer.is_environment()) {
+        let is_new = environments.iter().all(|known| known.file != layer.file);
+        if path == VIEW_PLACE && is_new && environments.len() < ENVIRONMENTS_MAX {
+            environments.push(layer.clone());
+        }
+    }
+    environments
+}
+
+/// True if an input at this path replaces a part of an environment. An overlay would merge the two.
+pub(super) fn is_covered(environments: &[Arc<InputTree>], path: &[u8]) -> bool {
+    let view = as_path(VIEW_PLACE);
+    let Ok(inner) = as_path(path).strip_prefix(view) else {
+        return view.starts_with(as_path(path));
+    };
+
+    let inner = inner.as_os_str().as_encoded_bytes();
+    let mut layers = environments.iter();
+    layers.any(|layer| layer.tree.find_path(inner).is_some())
+}
+
+impl InodeTable {
+    /// The names in the quiet mount of the layers that complete the hollow copy of a job's inputs.
+    /// Empty if it has no such copy.
+    pub fn environments_of(&self, job: JobId) -> Vec<String> {
+        let Some(job) = self.jobs.get(&job) else {
+            return Vec::new();
+        };
+
+        let owner = job.inode >> OWNER_SHIFT << OWNER_SHIFT;
+        let layers = job.environments.iter();
+        let numbers = layers.map(|layer| owner | self.environments[&layer.file]);
+        numbers.map(|number| number.to_string()).collect()
+    }
+
+    /// Numbers the directories of a job's environments, and adds the hollow copy to its own.
+    pub(super) fn add_environments(&mut self, job: &JobInodes) {
+        let mut names = VIEW_PLACE.split(|byte| *byte == b'/');
+        let (Some(slot), Some(view)) = (names.next(), names.next()) else {
+            unreachable!("the view is in the directory of the slot")
+        };
+
+        for layer in &job.environments {
+            if !self.environments.contains_key(&layer.file) {
+                let directory = self.add(Inode::Directory {
+                    children: vec![(view.to_vec(), self.trees[&layer.file])],
+                    mode: 0o755,
+                    modified: self.modified,
+                });
+                self.environments.insert(layer.file, directory);
+            }
+        }
+
+        let root = self.inodes.get_mut(&split(job.inode).1);
+        if let Some(Inode::Directory { children, .. }) = root
+            && let Some(&(_, inode)) = children.iter().find(|(name, _)| name == slot)
+            && !job.environments.is_empty()
+        {
+            children.push((HOLLOW_NAME.into(), inode | HOLLOW_BIT));
+            children.sort();
+        }
+    }
+
+    pub(super) fn lookup_environment(&self, name: &[u8]) -> Lookup {
+        let is_known = |number: &u64| self.environments.values().any(|it| *it == split(*number).1);
+        match parsed(name).filter(is_known) {
+            Some(number) => self.found(number),
+            None => Lookup::Missing,
+        }
+    }
+}

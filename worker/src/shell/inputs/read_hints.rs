@@ -1,0 +1,140 @@
+//! Fetches at once what other workers have read of an environment, and tells what was read here.
+//!
+//! One thread asks the masters, so that no job waits for a hint.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Weak};
+use std::thread;
+use std::time::Duration;
+
+use node::channel::{self, Orders, Receiver, RecvTimeoutError};
+use wire::query::ShareReads;
+use wire::view::LayerReads;
+use wire::{FileId, Hash, JobId};
+
+use super::masters::MasterQueries;
+use crate::core::{JOBS_MAX, JobDetails};
+use crate::mount::{InputTree, Mount};
+
+/// Interval at which new reads are told, while a job uses an environment.
+const SHARE_INTERVAL: Duration = Duration::from_millis(200);
+/// Number of a command's first words that name what it runs, as in `python train.py`.
+const COMMAND_WORDS: usize = 2;
+
+#[derive(Clone)]
+pub(crate) struct ReadHints(Arc<Orders<EnvironmentUse>>);
+
+struct EnvironmentUse {
+    job: JobId,
+    command: Hash,
+    /// The Unix user who owns the job's inputs.
+    owner: u32,
+    file: FileId,
+    /// It lives as long as the job is staged.
+    layer: Weak<InputTree>,
+}
+
+/// What the thread knows about an environment of one user.
+#[derive(Default)]
+struct SharedEnvironment {
+    /// That of the latest job, while that is staged.
+    current: Option<EnvironmentUse>,
+    /// The command whose hint was fetched last, and the number of evictions before that.
+    fetched: Option<(Hash, u64)>,
+    /// Number of the blocks that the masters were told.
+    told_count: usize,
+}
+
+impl ReadHints {
+    pub(super) fn start(masters: MasterQueries, mount: &Arc<Mount>) -> io::Result<Self> {
+        let (orders, uses) = channel::to_helper(JOBS_MAX);
+        let mount = Arc::downgrade(mount);
+        thread::Builder::new()
+            .name("hints".into())
+            .spawn(move || run(&masters, &mount, &uses))?;
+        Ok(Self(Arc::new(orders)))
+    }
+
+    /// Notes that a job uses the environment in this layer.
+    pub(super) fn note_use(&self, job: &JobDetails, owner: u32, layer: &Arc<InputTree>) {
+        let words = job.spec.command.arguments.iter().take(COMMAND_WORDS);
+        let words: Vec<&[u8]> = words.map(Vec::as_slice).collect();
+
+        // If the queue is full, the job goes without a hint.
+        let _ = self.0.try_send(EnvironmentUse {
+            job: job.id,
+            command: content::hash_bytes(&words.join(&0)),
+            owner,
+            file: layer.file(),
+            layer: Arc::downgrade(layer),
+        });
+    }
+}
+
+fn run(masters: &MasterQueries, mount: &Weak<Mount>, uses: &Receiver<EnvironmentUse>) {
+    let mut environments = BTreeMap::<(u32, FileId), SharedEnvironment>::new();
+    loop {
+        let next = if environments.values().any(|it| it.current.is_some()) {
+            uses.recv_timeout(SHARE_INTERVAL)
+        } else {
+            uses.recv().map_err(|_| RecvTimeoutError::Disconnected)
+        };
+        let Some(mount) = mount.upgrade() else { return };
+
+        match next {
+            Ok(used) => {
+                let environment = environments.entry((used.owner, used.file)).or_default();
+                environment.fetch(&used, masters, &mount);
+                environment.current = Some(used);
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+
+        for environment in environments.values_mut() {
+            environment.tell(masters, &mount);
+        }
+    }
+}
+
+impl SharedEnvironment {
+    fn fetch(&mut self, used: &EnvironmentUse, masters: &MasterQueries, mount: &Mount) {
+        let state = (used.command, mount.evictions());
+        if self.fetched.replace(state) == Some(state) {
+            return;
+        }
+
+        let hint = used.share(LayerReads::default(), masters);
+        if let Some(layer) = used.layer.upgrade() {
+            mount.fetch_blocks(&layer, &hint);
+        }
+    }
+
+    fn tell(&mut self, masters: &MasterQueries, mount: &Mount) {
+        let Some(used) = &self.current else { return };
+        let has_ended = used.layer.strong_count() == 0;
+
+        let read = mount.reads(used.owner, used.file);
+        if read.blocks.len() > self.told_count {
+            self.told_count = read.blocks.len();
+            used.share(read, masters);
+        }
+        if has_ended {
+            self.current = None;
+        }
+    }
+}
+
+impl EnvironmentUse {
+    /// Returns the hint of the masters. Those of 0.1.0 have none.
+    fn share(&self, read: LayerReads, masters: &MasterQueries) -> LayerReads {
+        let question = ShareReads {
+            job: self.job,
+            layer: self.file,
+            command: self.command,
+            read,
+        };
+        masters.ask(question).unwrap_or_default()
+    }
+}
