@@ -119,13 +119,14 @@ class Cluster(AbstractContextManager):
         machine.root.ok(f"ip address add {machine.address}/24 dev eth0 && ip link set eth0 up")
         return machine
 
-    def join(self, machine, options=""):
-        """Starts a worker with these options of `zg join`. Returns its process when it is up."""
+    def join(self, machine, options="", **variables):
+        """Runs `zg join` with these options and variables. Returns its process when it is up."""
         if self.rootless:
             machine.common_group_id = STAFF_GROUP_ID
             machine.owner = machine.shell("ann", "ann")
         else:
             machine.owner = machine.root
+        machine.owner.variables |= variables
 
         for lack in self.lacks:
             if lack in REMOVALS:

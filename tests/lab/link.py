@@ -32,6 +32,8 @@ class Traffic:
     round_trips: int = 0
     # The same for file contents alone, which a worker's heartbeats do not add to.
     content_round_trips: int = 0
+    # ZeroMQ's pings and their answers.
+    pings: int = 0
     seconds: float = 0
 
 
@@ -41,6 +43,7 @@ class Meter:
 
     ports: Container
     sent: dict = field(default_factory=lambda: {"up": 0, "down": 0})
+    pings: int = 0
     # Number of messages in the longest chain whose last one has arrived.
     chain: dict = field(default_factory=lambda: {"up": 0, "down": 0})
 
@@ -101,6 +104,7 @@ class Link:
         traffic.seconds = time.monotonic() - begin
         traffic.bytes_up = total.sent["up"]
         traffic.bytes_down = total.sent["down"]
+        traffic.pings = total.pings
         traffic.round_trips = total.chain["down"] // 2
         traffic.content_round_trips = content.chain["down"] // 2
 
@@ -155,6 +159,7 @@ class Link:
         meters = [meter for meter in self._meters if port in meter.ports]
         for meter in meters:
             meter.sent[way] += length
+            meter.pings += length in PING_LENGTHS
 
         if length in PING_LENGTHS:
             return []

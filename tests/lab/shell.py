@@ -172,6 +172,12 @@ class Person(Shell):
         subprocess.run(command, check=True, cwd=self.folder, stdin=DEVNULL)
         self.give(self.home)
 
+    def stop_answering(self):
+        """Ends the process that answers workers, as if the computer was turned off."""
+        find = f"pgrep -u {self.user_id} -f 'answer --[f]oreground'"
+        self.run(f"kill -KILL $({find})")
+        until("it has ended", lambda: self.run(find).code != 0)
+
     def files(self):
         """The content and mode of each file of the folder, without venvs and Python's caches."""
         found = {}

@@ -5,7 +5,7 @@ import os
 import pty
 import select
 
-from lab import until
+from lab import make_venv, until
 
 COUNT = "import glob, sys\nprint(len(glob.glob(sys.argv[1].replace('@', '*'))))\n"
 COMMIT = "git add -A && git -c user.name=ann -c user.email=ann@example.org commit -qm work"
@@ -20,13 +20,6 @@ def read(path):
 def sent(ann):
     """The bytes that the last job has got, by their place."""
     return {place["path"]: place["length"] for place in ann.json("job info last", "job")["sent"]}
-
-
-def stop_answering(ann):
-    """Ends the process that answers, as if the computer was turned off."""
-    find = f"pgrep -u {ann.user_id} -f 'answer --[f]oreground'"
-    ann.run(f"kill -KILL $({find})")
-    until("it has ended", lambda: ann.run(find).code != 0)
 
 
 def test_variables_go_unless_they_are_secret_or_of_this_machine(ann):
@@ -145,7 +138,7 @@ def test_a_job_ends_with_the_submitted_code_after_its_computer_has_gone(ann):
     ann.ok(f"zg run {line}", "old mine 1\n1\n")
 
     ann.ok(f"zg submit --hold --array 1-3 {line}")
-    stop_answering(ann)
+    ann.stop_answering()
     ann.ok(f"echo \"WORD = 'new'\" > lib.py; echo 2 > data/a; {COMMIT}; zg job release last")
     until("it has ended", lambda: ann.json("job info last", "job")["exit"] is not None, 50)
     ann.ok("zg logs last", "old mine 1\n1\n" * 3)
@@ -193,7 +186,7 @@ def test_a_run_asks_few_questions_and_the_next_asks_none(ann, cluster):
 
     assert log_growth() < 60
     ann.ok(f"zg submit --hold {line.removeprefix('zg run')}")
-    stop_answering(ann)
+    ann.stop_answering()
     ann.ok("zg job release last")
     until("it has ended", lambda: ann.json("job info last", "job")["exit"] == 0, 50)
 
@@ -312,3 +305,57 @@ def test_rows_behind_a_link_are_allowed_with_one_command(ann):
     ann.write({"../.config/mine": "3\n"})
     ann.ok("ln -s ~/.config/mine raw/c")
     ann.fails(line, f"zg allow {ann.home}/.config/mine. ")
+
+
+def test_nothing_that_a_chunk_does_beside_its_files_is_seen_by_the_next(ann):
+    ann.write({"data/a": "a\n", "data/deep/b": "b\n"})
+    ann.ok("mkdir empty")
+    changes = [
+        "echo 1 > new; echo 2 > data/deep/new; mkdir -p more/below; echo 3 > more/below/new",
+        "echo 1 > ~/new; echo 2 > /tmp/new; echo 3 > $ZG_OUTPUT_DIR/new; echo 4 > $ZG_ERROR_FILE",
+        "touch data/new; rm data/new",
+        "touch -d 2001-01-01 data",
+        "touch data/new; touch -r empty data",
+        "chmod 700 data/deep",
+        "chmod 700 /tmp",
+        "rm -r data/deep; mkdir data/deep",
+        "rmdir empty",
+        "rmdir $ZG_OUTPUT_DIR",
+        'python3 -IS -c \'import os; os.setxattr("data", "user.mark", b"1")\'',
+        "mkdir locked; touch locked/new; chmod 500 locked",
+        "ln -s a data/link",
+        "head -c 65536 /dev/zero > large",
+        "touch $(seq 100)",
+    ]
+    look = (
+        "find . -printf '%p %m %T@ %U\\n' | sort; ls -A ~ $ZG_OUTPUT_DIR $ZG_ERROR_FILE 2>&1; "
+        "stat -Lc %a /tmp; ls /tmp/new 2>&1; "
+        'python3 -IS -c \'import os; print(os.getxattr("data", "user.mark"))\' 2> /dev/null'
+    )
+    # A chunk that has only added a file comes before each change, so that its overlay is kept.
+    rows = [row for change in changes for row in ["touch data/deep/new", change]] + ["true"]
+    ann.write({"../rows": "\n".join(rows), "step": f'({look}) | md5sum; eval "$1"'})
+
+    digests = ann.ok("zg run --node worker1 -j1 --each-line ../rows -- sh step {line}").splitlines()
+    assert [row for row, after in zip(rows, digests[1:]) if after != digests[0]] == []
+    assert len(digests) == len(rows)
+
+
+def test_a_directory_that_only_an_earlier_chunk_wrote_to_is_no_output(ann):
+    ann.write({"out/old": ""})
+    line = "zg run --node worker1 -j1 --param n=1-2 --output out"
+    ann.fails(f"{line} --shell '[ {{n}} = 2 ] || touch out/new'", "no output matches 'out'")
+
+
+def test_a_failed_read_of_an_environment_never_ends_as_a_result(ann, cluster):
+    venv = make_venv(ann.folder / ".venv")
+    (venv / "lib/weights").write_bytes(os.urandom(123_457))
+    ann.write({"careless.py": "import os\nos.system('cat .venv/lib/weights | wc -c')\n"})
+    ann.activate(venv)
+
+    ann.ok("zg submit --hold -- python careless.py")
+    assert cluster.operator.ok("find ~ -name '*.dat' -size 123457c -print -delete")
+    ann.ok("zg job release last")
+
+    ann.fails("zg wait last")
+    assert "input_missing" in ann.ok("zg chunk list last --json")
