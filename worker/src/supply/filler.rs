@@ -166,7 +166,11 @@ impl Filler {
         }
         let outcome = match &opened {
             Err(error) => Outcome::Failed(error.to_string()),
-            Ok(cached) if cached.is_sealed() => Outcome::Sealed,
+            Ok(cached) if cached.is_sealed() => {
+                // Another filler may be sealing it now. This waits until the store lists it.
+                let _ = self.cache.store().seal(cached);
+                Outcome::Sealed
+            }
             Ok(cached) => Outcome::Opened {
                 blocks: (0..content::blocks(length))
                     .map(|block| cached.state(block))

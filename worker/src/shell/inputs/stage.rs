@@ -692,7 +692,7 @@ impl Stager {
                     "the file needs",
                     length.saturating_sub(cache.store.size_on_disk(file)),
                 )?;
-                self.fetch(file, hash, Some(length), NeededData::Whole)?;
+                self.fetch(file, hash, wanted.length, NeededData::Whole)?;
             }
             cache.open(file, hash).map_err(InputError::temporary)
         })
