@@ -318,6 +318,9 @@ def test_nothing_that_a_chunk_does_beside_its_files_is_seen_by_the_next(ann):
         "touch data/new; touch -r empty data",
         "chmod 700 data/deep",
         "chmod 700 /tmp",
+        "chmod 500 /zg; touch new",
+        "touch -d 2001-01-01 $ZG_OUTPUT_DIR /tmp/ /zg",
+        'python3 -IS -c \'import os; os.setxattr("/zg/out", "user.mark", b"1")\'',
         "rm -r data/deep; mkdir data/deep",
         "rmdir empty",
         "rmdir $ZG_OUTPUT_DIR",
@@ -329,7 +332,8 @@ def test_nothing_that_a_chunk_does_beside_its_files_is_seen_by_the_next(ann):
     ]
     look = (
         "find . -printf '%p %m %T@ %U\\n' | sort; ls -A ~ $ZG_OUTPUT_DIR $ZG_ERROR_FILE 2>&1; "
-        "stat -Lc %a /tmp; ls /tmp/new 2>&1; "
+        "stat -Lc %a /tmp /zg; ls /tmp/new 2>&1; find /zg /zg/out /tmp/ -maxdepth 0 -mtime +9; "
+        'python3 -IS -c \'import os; print(os.getxattr("/zg/out", "user.mark"))\' 2> /dev/null; '
         'python3 -IS -c \'import os; print(os.getxattr("data", "user.mark"))\' 2> /dev/null'
     )
     # A chunk that has only added a file comes before each change, so that its overlay is kept.
@@ -354,8 +358,15 @@ def test_a_failed_read_of_an_environment_never_ends_as_a_result(ann, cluster):
     ann.activate(venv)
 
     ann.ok("zg submit --hold -- python careless.py")
-    assert cluster.operator.ok("find ~ -name '*.dat' -size 123457c -print -delete")
+    assert cluster.operator.ok("find /var/lib/ziggurat -name '*.dat' -size 123457c -print -delete")
     ann.ok("zg job release last")
 
     ann.fails("zg wait last")
     assert "input_missing" in ann.ok("zg chunk list last --json")
+
+
+def test_many_environments_that_are_asked_for_are_read_in_one_attempt(ann):
+    ann.ok(
+        "python3 -m venv --without-pip e0; for n in $(seq 80); do cp -a e0 e$n; echo $n > e$n/id; done"
+    )
+    ann.compare("sh -c 'for n in $(seq 80); do find e$n -type f | xargs cat; done | wc -l'")

@@ -12,12 +12,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, flistxattr,
-    futimens, openat2, statat, unlinkat,
+    AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, futimens,
+    openat2, statat, unlinkat,
 };
 use rustix::io::Errno;
-use rustix::process::geteuid;
 
+use crate::directory_state::other_attributes;
 use crate::path::{SLOT, SLOT_DIRECTORIES, open_path};
 
 /// Limit for the files and directories of a slot, including those that it always has.
@@ -26,10 +26,6 @@ const ENTRIES_MAX: usize = 64;
 const SIZE_MAX: u64 = 64 * 1024;
 /// Limit for the bytes of a directory. It does not shrink when its entries are deleted.
 const DIRECTORY_SIZE_MAX: u64 = 16 * 1024;
-
-/// The extended attributes that an overlay gives to each directory that it copies. They begin with
-/// `trusted.` for root, and with `user.` for others.
-const OVERLAY_ATTRIBUTES: [&str; 3] = ["overlay.origin", "overlay.impure", "overlay.uuid"];
 
 /// What distinguishes a slot from a clean one. All paths are relative to `/zg`.
 #[derive(Debug, Default)]
@@ -98,7 +94,8 @@ impl Search<'_> {
     /// `is_new` means that the run has made this directory.
     fn visit_entries(&mut self, path: &Path, is_new: bool) -> Option<()> {
         let directory = open_directory(self.slot, path).ok()?;
-        if !is_new && !has_neutral_attributes(&directory) {
+        // An attribute also marks a directory that was deleted and made again.
+        if !is_new && !other_attributes(&directory).ok()?.is_empty() {
             return None;
         }
 
@@ -181,26 +178,6 @@ fn times_of(status: &Stat) -> Timestamps {
         last_access: time(status.st_atime, status.st_atime_nsec),
         last_modification: time(status.st_mtime, status.st_mtime_nsec),
     }
-}
-
-/// False if a program has set an attribute, or has deleted the directory and made it again: the
-/// overlay notes that in an attribute too.
-fn has_neutral_attributes(directory: &OwnedFd) -> bool {
-    let mut list = [0_u8; 256];
-    let Ok(length) = flistxattr(directory, &mut list) else {
-        return false;
-    };
-
-    let prefix = if geteuid().is_root() {
-        "trusted."
-    } else {
-        "user."
-    };
-    let names = String::from_utf8_lossy(&list[..length]);
-    names.split_terminator('\0').all(|name| {
-        let of_overlay = name.strip_prefix(prefix);
-        of_overlay.is_some_and(|it| OVERLAY_ATTRIBUTES.contains(&it)) || name == "security.selinux"
-    })
 }
 
 fn open_directory(base: &OwnedFd, path: &Path) -> Result<OwnedFd, Errno> {

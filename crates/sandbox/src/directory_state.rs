@@ -7,11 +7,16 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags, RawDir, fgetxattr, fstat};
+use rustix::fs::{Mode, OFlags, RawDir, flistxattr, fstat};
 use rustix::io::Errno;
+use rustix::process::geteuid;
 use rustix::time::{ClockId, clock_gettime};
 
 pub const DEFAULT_ACL: &CStr = c"system.posix_acl_default";
+
+/// The extended attributes that an overlay gives to each directory that it copies. They begin with
+/// `trusted.` for root, and with `user.` for others.
+const OVERLAY_ATTRIBUTES: [&str; 3] = ["overlay.origin", "overlay.impure", "overlay.uuid"];
 
 /// The state of a path where a directory is expected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,16 +58,38 @@ fn is_empty(directory: &OwnedFd) -> io::Result<bool> {
     Ok(true)
 }
 
-/// True if this is an empty directory with this mode and no default ACL, which would give new files
-/// other modes.
+/// True if this is an empty directory with this mode, and without the attributes that a program can
+/// set. A default ACL would give new files other modes.
 pub fn is_untouched(path: &Path, mode: u32) -> bool {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let Ok(directory) = rustix::fs::open(path, flags, Mode::empty()) else {
         return false;
     };
+    let is_of_program =
+        |name: &String| name.starts_with("user.") || name.as_bytes() == DEFAULT_ACL.to_bytes();
+
     is_empty(&directory).is_ok_and(|is_empty| is_empty)
         && fstat(&directory).is_ok_and(|metadata| metadata.st_mode & 0o7777 == mode)
-        && fgetxattr(&directory, DEFAULT_ACL, &mut [0_u8; 0]).is_err()
+        && other_attributes(&directory).is_ok_and(|names| !names.iter().any(is_of_program))
+}
+
+/// The names of a directory's extended attributes, except those that each one gets from an overlay
+/// or from SELinux. Fails if they are many.
+pub(crate) fn other_attributes(directory: &OwnedFd) -> Result<Vec<String>, Errno> {
+    let mut list = [0_u8; 256];
+    let length = match flistxattr(directory, &mut list) {
+        Err(Errno::NOTSUP) => 0,
+        length => length?,
+    };
+
+    let is_usual = |name: &str| match name.split_once('.') {
+        Some(("trusted", rest)) => OVERLAY_ATTRIBUTES.contains(&rest),
+        Some(("user", rest)) => OVERLAY_ATTRIBUTES.contains(&rest) && !geteuid().is_root(),
+        Some(_) | None => name == "security.selinux",
+    };
+    let names = String::from_utf8_lossy(&list[..length]);
+    let others = names.split_terminator('\0').filter(|name| !is_usual(name));
+    Ok(others.map(str::to_owned).collect())
 }
 
 /// The state of a set of directories at one point in time. The kernel updates a directory's `ctime`

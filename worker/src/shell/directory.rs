@@ -50,11 +50,10 @@ use rustix::fs::{
     statat,
 };
 use rustix::io::Errno;
-use sandbox::directory_state::{DEFAULT_ACL, DirState, directory_state};
+use sandbox::directory_state::DEFAULT_ACL;
 use sandbox::overlay::remove_overlay;
 use wire::{JobId, OutputStream};
 
-use super::sweep::Sweeper;
 use crate::core::DiskResource;
 
 /// The subdirectories that are emptied at each start.
@@ -336,18 +335,8 @@ pub(super) fn restore_mode(path: &Path, mode: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Turns `path` into an empty directory. Other contents are moved to the trash.
-pub(super) fn make_empty(path: &Path, sweeper: &mut Sweeper) -> io::Result<()> {
-    match directory_state(path)? {
-        DirState::Empty => return Ok(()),
-        DirState::Filled | DirState::Foreign => sweeper.discard(path)?,
-        DirState::Absent => {}
-    }
-    fs::create_dir(path)
-}
-
-/// Like `make_empty`, but deletes immediately instead of moving to the trash, which may fail on a
-/// full disk.
+/// Turns `path` into an empty directory. It deletes immediately, because moving to the trash may fail
+/// on a full disk.
 pub(super) fn make_empty_now(path: &Path) -> io::Result<()> {
     remove_tree(path)?;
     fs::create_dir_all(path)

@@ -4,11 +4,12 @@ use std::fs;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::{MetadataExt, lchown};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use image::Port;
 use node::remove::{metadata, remove_tree};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use rustix::process::geteuid;
 use sandbox::Group;
 use sandbox::directory_state::{Snapshot, is_untouched};
@@ -21,9 +22,7 @@ use super::copies::SlotCopy;
 use super::current_run::CurrentRun;
 use super::images::UnpackedImage;
 use crate::core::SlotIndex;
-use crate::shell::directory::{
-    Held, held_by_tree, make_empty, make_empty_now, overlay_of, restore_mode,
-};
+use crate::shell::directory::{Held, held_by_tree, make_empty_now, overlay_of, restore_mode};
 use crate::shell::outputs::left::RunRecord;
 use crate::shell::outputs::outbox::READ_SIZE_MAX;
 use crate::shell::sweep::Sweeper;
@@ -388,12 +387,16 @@ impl Slot {
             if has_copy && metadata(&path)?.is_some_and(|found| found.is_dir()) {
                 continue;
             }
-            if !is_untouched(&path, mode) {
-                make_empty(&path, sweeper)?;
+            if is_untouched(&path, mode) {
+                reset_times(&path)?;
+            } else {
+                sweeper.discard(&path)?;
+                fs::create_dir(&path)?;
                 restore_mode(&path, mode)?;
                 is_changed = true;
             }
         }
+        reset_times(&zg)?;
 
         self.changes += u64::from(is_changed);
         self.clean_state = Snapshot::take(
@@ -404,4 +407,23 @@ impl Slot {
         );
         Ok(())
     }
+}
+
+/// Sets the times of a directory to now if a program may have chosen them, as `cp -a` does. Doing
+/// that always would keep `Snapshot::take` from ever succeeding.
+fn reset_times(path: &Path) -> io::Result<()> {
+    let found = fs::symlink_metadata(path)?;
+    if (found.mtime(), found.mtime_nsec()) == (found.ctime(), found.ctime_nsec()) {
+        return Ok(());
+    }
+
+    let now = Timespec {
+        tv_sec: 0,
+        tv_nsec: UTIME_NOW,
+    };
+    let times = Timestamps {
+        last_access: now,
+        last_modification: now,
+    };
+    Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
