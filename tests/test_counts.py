@@ -5,10 +5,11 @@ import random
 import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from venv import EnvBuilder
 
 import pytest
 
-from lab import Cluster, make_venv
+from lab import Cluster
 
 MB = 1_000_000
 # Long enough that messages which are sent together are in flight together.
@@ -65,7 +66,9 @@ def fuse_reads(machine):
 @pytest.fixture
 def packages(ann):
     """Gives Ann a venv without bytecode, and `use.py`, which reads a part of its packages."""
-    venv = make_venv(ann.folder / ".venv")
+    # `make_venv` shares inodes with other tests, whose links would change the environment.
+    venv = ann.folder / ".venv"
+    EnvBuilder(symlinks=True).create(venv)
     (packages,) = venv.glob("lib/*/site-packages")
 
     for number in range(MODULES):
@@ -196,4 +199,6 @@ def test_chunks_that_add_a_file_share_their_overlay(ann):
 def test_an_idle_worker_sends_only_heartbeats(cluster):
     with cluster.workers[0].link.measure() as traffic:
         time.sleep(5)
-    assert traffic.pings <= 2 * (1 + traffic.seconds / 15)
+
+    # Each of its two connections to storage has a ping and its answer every 15 s.
+    assert traffic.pings <= 4 * (1 + traffic.seconds // 15)
