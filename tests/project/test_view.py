@@ -367,6 +367,7 @@ def test_a_failed_read_of_an_environment_never_ends_as_a_result(ann, cluster):
 
 def test_many_environments_that_are_asked_for_are_read_in_one_attempt(ann):
     ann.ok(
-        "python3 -m venv --without-pip e0; for n in $(seq 80); do cp -a e0 e$n; echo $n > e$n/id; done"
+        "python3 -m venv --without-pip e0; "
+        "for n in $(seq 80); do cp -a e0 e$n; echo $n > e$n/id; done"
     )
     ann.compare("sh -c 'for n in $(seq 80); do find e$n -type f | xargs cat; done | wc -l'")
