@@ -196,9 +196,12 @@ pub fn replace_cached(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut new = tempfile::NamedTempFile::new_in(directory)?;
     new.write_all(bytes)?;
     let now = new.persist(file)?.metadata()?.modified()?;
+
+    // Another `zg` may rename or delete any of these meanwhile.
     for other in fs::read_dir(directory)?.flatten() {
-        if other.metadata()?.modified()? + AGE_MAX < now {
-            fs::remove_file(other.path())?;
+        let modified = other.metadata().and_then(|it| it.modified());
+        if modified.is_ok_and(|modified| modified + AGE_MAX < now) {
+            let _ = fs::remove_file(other.path());
         }
     }
     Ok(())
