@@ -39,7 +39,7 @@ impl Overlay {
             "userxattr"
         };
         let options = format!(
-            "lowerdir={},upperdir={},workdir={},{attributes},index=off,volatile",
+            "lowerdir={},upperdir={},workdir={},{attributes},index=off,xino=on,volatile",
             Vec::from_iter(lower.iter().map(descriptor_path)).join(":"),
             descriptor_path(&upper),
             descriptor_path(&work),
