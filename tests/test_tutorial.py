@@ -1,6 +1,9 @@
-"""The commands of doc/tutorial.md print what the page shows."""
+"""The commands of doc/tutorial.md and of the README print what the pages show."""
 
-from lab import Host, Person, make_venv, tutorial
+import csv
+import shutil
+
+from lab import REPOSITORY, Host, Person, SshSite, make_venv, tutorial
 
 
 def test_the_tutorial_as_written(programs):
@@ -11,11 +14,44 @@ def test_the_tutorial_as_written(programs):
         tutorial.follow(reader)
 
 
-def test_its_commands_stay_the_same_on_a_real_cluster(ann):
-    _start, *steps, python = tutorial.steps()
-    # Python needs the gateway, which a user cannot reach from another machine yet.
-    assert python.command == "python3 search.py"
+def test_its_commands_stay_the_same_from_a_laptop_that_reaches_only_ssh(programs):
+    with SshSite(programs, hosts=2, only_ssh=True) as site:
+        ann = site.ann
+        ann.activate(make_venv(site.laptop.folder / "venv"))
+        tutorial.copy_project(ann)
+        ann.notes("zg up h1 h2", "uses ssh to h1")
 
-    tutorial.copy_project(ann)
-    for step in steps:
-        step.run(ann)
+        # The doctor's job of zg up has had as many numbers as there are workers.
+        _up, *steps, _down = tutorial.steps()
+        for step in steps:
+            step.run(ann)
+
+
+def test_the_readme_from_a_laptop_that_reaches_only_ssh(programs):
+    with SshSite(programs, hosts=3, only_ssh=True) as site:
+        ann = site.ann
+        ann.activate(make_venv(site.laptop.folder / "venv"))
+        shutil.copytree(REPOSITORY / "examples", ann.folder / "examples")
+        ann.give(ann.folder)
+        ann.ok(r"sed -i -E 's/^Host h(.)/Host host\1/' ~/.ssh/config")
+
+        ann.ok(tutorial.readme_block("zg up"))
+
+        change_folder, run, sweep, table = tutorial.readme_block("zg table").splitlines()
+        ann.folder /= change_folder.removeprefix("cd ")
+        local, files = ann.try_locally("python3 train.py")
+        ann.ok(run, local.output)
+        assert ann.files() == files
+
+        ann.ok(sweep)
+        rows = list(csv.DictReader(ann.ok(table).splitlines()))
+        losses = [float(row["loss"]) for row in rows]
+        assert len(rows) == 15 and losses == sorted(losses)
+        best = f"python3 train.py --lr {rows[0]['lr']} --seed {rows[0]['seed']}"
+        ann.ok(best, f'{{"loss": {losses[0]}}}\n')
+
+        program = tutorial.readme_block("Executor")
+        threads = "from concurrent.futures import ThreadPoolExecutor as Executor"
+        local_program = program.replace("from ziggurat import Executor", threads)
+        ann.write({"ours.py": program, "local.py": local_program})
+        ann.ok("python ours.py", ann.ok("python local.py"))

@@ -107,7 +107,7 @@ fn run_workers(invitation: &Invitation) {
             .with("role", Role::Worker)
             .with("node", NodeId::random());
         invitation
-            .register(&own, false)
+            .register(&own, false, &node::Via::default())
             .expect("the invitation is valid");
         let invitation = invitation.clone();
         std::thread::spawn(move || run_worker(&invitation, own));

@@ -4,13 +4,14 @@ import argparse
 import csv
 import json
 
-from model import fit
+from model import draw, fit
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("data", nargs="?", default="data/north.csv")
 parser.add_argument("--lr", type=float, default=0.01, help="learning rate")
 parser.add_argument("--seed", type=int, default=1)
 parser.add_argument("--out", default="line.json")
+parser.add_argument("--plot", help="also draw the points and the line into this SVG file")
 options = parser.parse_args()
 
 with open(options.data) as file:
@@ -18,4 +19,8 @@ with open(options.data) as file:
 slope, intercept, loss = fit(points, options.lr, options.seed)
 with open(options.out, "w") as file:
     json.dump({"slope": slope, "intercept": intercept}, file)
-print(f"loss {loss:.4f}")
+if options.plot:
+    draw(points, slope, intercept, options.plot)
+
+# A last line in JSON becomes columns of `zg table`.
+print(json.dumps({"loss": round(loss, 4)}))

@@ -28,10 +28,11 @@ pub struct Config {
     /// Directory with the public certificates (`*.key`) of peers to admit besides those that the
     /// masters list.
     pub certificates_dir: Option<PathBuf>,
-    /// Address of its control socket, such as `tcp://0.0.0.0:PORT`.
+    /// Address of its control socket, such as `tcp://*:PORT` for all interfaces.
     pub bind: String,
-    /// Host name or IP address at which other machines reach it. Default: the host in `bind`; if
-    /// that is `0.0.0.0`, the address from which it reaches the masters, found at each start.
+    /// Host name or IP address at which other machines reach it. Default: the host in `bind`. If
+    /// that is `*`, all its addresses are announced too, unless this is a loopback address. If it
+    /// is `0.0.0.0`, the default is the one from which it reaches the masters.
     #[serde(default, deserialize_with = "node::settings::optional_host")]
     pub address: Option<String>,
     /// The whole address that others connect to, if the port differs from that in `bind` too.

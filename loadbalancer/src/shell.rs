@@ -33,6 +33,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
             address: config.bind.clone(),
             class: PeerClass::Control,
         }],
+        address: config.address.clone(),
         certificates_dir: config.certificates_dir.clone(),
         ..EndpointConfig::new(identity.node, identity.boot, certificate)
     })?;

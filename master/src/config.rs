@@ -37,10 +37,11 @@ pub struct Config {
     #[serde(default, deserialize_with = "starter")]
     #[schemars(with = "Option<String>")]
     pub starter: Option<NamedUser>,
-    /// Address of its control socket, such as `tcp://0.0.0.0:PORT`.
+    /// Address of its control socket, such as `tcp://*:PORT` for all interfaces.
     pub bind: String,
-    /// Host name or IP address at which other machines reach it. Default: the host in `bind`; if
-    /// that is `0.0.0.0`, the address from which it reaches the masters, found at each start.
+    /// Host name or IP address at which other machines reach it. Default: the host in `bind`. If
+    /// that is `*`, all its addresses are announced too, unless this is a loopback address. If it
+    /// is `0.0.0.0`, the default is the one from which it reaches the masters.
     #[serde(default, deserialize_with = "node::settings::optional_host")]
     pub address: Option<String>,
     /// The whole address that others connect to, if the port differs from that in `bind` too.
@@ -368,6 +369,8 @@ pub struct CoreConfig {
     pub next_build: Option<BuildName>,
     /// See `NodeRecord::program_trouble`.
     pub program_trouble: Option<String>,
+    /// See `NodeRecord::server_keys`.
+    pub server_keys: Vec<ClientKey>,
     /// The founders of the group, including this master. Empty if it joins an existing group.
     pub members: Vec<NodeId>,
     /// Seed for election timeouts, so that simulations are reproducible.
@@ -410,6 +413,7 @@ impl CoreConfig {
             build: compiled_build(),
             next_build: None,
             program_trouble: None,
+            server_keys: Vec::new(),
             members: vec![node],
             seed: boot.0,
             name: String::from("master"),

@@ -122,6 +122,7 @@ fn serve(config: &Config, report: ProgramReport) -> Result<(), Box<dyn Error>> {
         build,
         next_build: report.next_build,
         program_trouble: report.trouble,
+        server_keys: node::program::server_keys(),
         members: dir.founders.clone(),
         seed: dir.identity.boot.0,
         name: config.name.clone(),
@@ -209,6 +210,7 @@ fn open_endpoint(
     let endpoint = Endpoint::open(EndpointConfig {
         binds,
         certificates_dir: config.certificates_dir.clone(),
+        address: config.address.clone(),
         answers_revoked: true,
         ..EndpointConfig::new(dir.identity.node, dir.identity.boot, certificate)
     })?;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use content::{LocalIdentity, Store};
-use node::disk::StallProbe;
+use node::disk::DiskProbe;
 use node::metrics::{About, Exporter};
 use node::{
     Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, EndpointError, Frame, Frames,
@@ -48,6 +48,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         node: identity.node,
         boot: identity.boot,
         certificate: certificate.clone(),
+        via: node::Via::default(),
     };
     let mut endpoint = open_endpoint(config, &identity, certificate, receipt_key)?;
     let stop = signal::Stop::install(&endpoint.bell());
@@ -97,7 +98,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     }
 
     let mut shell = Shell::new(core_config, endpoint, disk);
-    let mut probe = StallProbe::start(&config.dir)?;
+    let mut probe = DiskProbe::start(&config.dir)?;
     if node::disk::free_bytes(&config.dir) < node::disk::STORAGE_FREE_BYTES_MIN {
         shell.step(Event::DiskFull, Vec::new());
     }
@@ -130,6 +131,7 @@ fn open_endpoint(
 
     Endpoint::open(EndpointConfig {
         binds,
+        address: config.address.clone(),
         certificates_dir: config.certificates_dir.clone(),
         token_check: Some(Arc::new(move |node, token| {
             content::verify_bulk_token(&receipt_key, node, token)
@@ -186,7 +188,7 @@ impl Shell {
     fn serve(
         &mut self,
         stop: &signal::Stop,
-        probe: &mut StallProbe,
+        probe: &mut DiskProbe,
         exporter: &Exporter,
         store: &Store,
     ) -> Result<(), Box<dyn Error>> {
@@ -194,6 +196,9 @@ impl Shell {
             self.turn(store)?;
             if let Some(is_stalled) = probe.change(self.now) {
                 self.step(Event::DiskStalled { is_stalled }, Vec::new());
+            }
+            if let Some(space) = probe.new_space() {
+                self.step(Event::SpaceMeasured { space }, Vec::new());
             }
 
             self.endpoint.check_membership(self.core.master_link())?;

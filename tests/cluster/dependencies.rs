@@ -133,7 +133,7 @@ fn failures_are_explained_by_their_cause() {
     dev.wait(&job);
     let output = dev.zg(&["job", "explain", &job]).text();
     assert!(
-        output.contains("2 failed with exit 4, e.g. chunk 1: no file 1"),
+        output.contains("2 x `no file N`\n  exit 4, e.g. chunk 1: no file 1"),
         "{output}"
     );
 }

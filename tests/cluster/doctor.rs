@@ -337,8 +337,10 @@ fn nodes_with_a_full_disk_start_serve_reads_and_are_named() {
             || me.command("doctor"),
             &[&words[0], &words[1], &words[2], "df -h"],
         );
-        let is_shown =
-            |list: &String| list.matches(" full ").count() == 3 && !list.contains("lost");
+        let is_shown = |list: &String| {
+            let states = [" master:full,storage:full ", " full "];
+            states.iter().all(|state| list.contains(state)) && !list.contains("lost")
+        };
         assert!(
             until(|| Some(me.says("node list")).filter(is_shown)).is_some(),
             "{}",

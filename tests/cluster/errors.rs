@@ -13,10 +13,7 @@ const UNKNOWN: &str = "ffffffff-ffff-8fff-bfff-ffffffffffff";
 #[test]
 fn without_a_cluster_zg_says_how_to_start_one() {
     let outcome = run(&mut zg(&["job", "list"]));
-    outcome.expect_error(
-        1,
-        &["no cluster", "zg dev --phase 1 --workers 2", "ZG_CLUSTER"],
-    );
+    outcome.expect_error(1, &["no cluster", "zg up", "zg login"]);
     let outcome = run(&mut zg(&["--cluster", "/nowhere", "status"]));
     outcome.expect_error(1, &["/nowhere", "does not exist"]);
     let outcome = run(&mut zg(&["--json", "status"]));

@@ -77,7 +77,9 @@ fn add_worker(
             name: None,
         };
         let load = || node::invitation::InvitationFile::load(Some(&invitation));
-        let path = place.settle(wire::Role::Worker, load).expect("it joins");
+        let path = place
+            .settle(wire::Role::Worker, &node::Via::default(), load)
+            .expect("it joins");
         fs::remove_file(invitation).expect("removed");
         let written = fs::read_to_string(&path).expect("written");
         let others: Vec<&str> = written

@@ -93,6 +93,7 @@ fn a_quiet_list_has_the_ids_that_rm_takes() {
     crate::support::run(&mut set_secret).expect_success();
     for line in [
         "file put value",
+        "token add",
         "user add ann",
         "project add genome",
         "budget set ann 1 cpu-hours",
@@ -101,7 +102,6 @@ fn a_quiet_list_has_the_ids_that_rm_takes() {
         zg(&dev, line);
     }
 
-    // The token is that of the web page.
     for noun in ["file", "secret", "token", "budget", "project"] {
         let ids = zg(&dev, &format!("{noun} ls -q"));
         assert_eq!(ids.lines().count(), 1, "{noun}: {ids}");

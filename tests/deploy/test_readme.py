@@ -1,4 +1,4 @@
-"""Runs the commands of the README that come after its installation."""
+"""Runs the README's demo, its roles and its benchmark. ../test_tutorial.py runs its daily use."""
 
 import os
 import re
@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from lab import REPOSITORY, stop, until
+from lab import REPOSITORY, tutorial, until
 from site_of_test import run
 
 pytestmark = pytest.mark.packages
@@ -16,6 +16,11 @@ def test_the_benchmark_of_the_readme_runs():
     """It is built and run once, without its measurements."""
     (line,) = re.findall(r"^cargo bench[^#\n]*", (REPOSITORY / "README.md").read_text(), re.M)
     run("sh", "-c", f"{line} -- --test", cwd=REPOSITORY)
+
+
+def test_the_demo_of_the_readme_runs():
+    line = tutorial.readme_block("xtask demo").splitlines()[0]
+    run("sh", "-c", line, cwd=REPOSITORY)
 
 
 def is_inherited(link):
@@ -29,18 +34,10 @@ def is_inherited(link):
         return False
 
 
-def test_the_commands_of_the_readme_work(site):
+def test_the_roles_of_the_readme_work(site):
     user = site.shell("user", XDG_RUNTIME_DIR=str(site.folder))
     shutil.copytree(REPOSITORY / "examples", user.home / "examples")
-    blocks = re.findall(r"^```\n(.*?)^```", (REPOSITORY / "README.md").read_text(), re.M | re.S)
-    (usage,), (roles,) = (
-        [block for block in blocks if word in block] for word in ["--each-file", "zg-master"]
-    )
-
-    dev = user.start("dev", "zg dev")
-    until("zg dev is ready", lambda: "ready:" in user.log("dev"))
-    user.ok(usage)
-    stop(dev)
+    roles = tutorial.readme_block("zg-master")
 
     lines = [line for line in roles.splitlines() if not line.startswith("cargo")]
     user.start("roles", f"bash -e <<'END'\n{chr(10).join(lines)}\necho done; wait\nEND")

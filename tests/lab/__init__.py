@@ -4,6 +4,7 @@ from .cluster import KINDS, Cluster, DevCluster
 from .machine import Host, Machine, require_root
 from .shell import Person, Shell, stop, until
 from .software import REPOSITORY, copy_venv, make_venv
+from .ssh import SshSite
 
 __all__ = [
     "KINDS",
@@ -14,6 +15,7 @@ __all__ = [
     "Machine",
     "Person",
     "Shell",
+    "SshSite",
     "copy_venv",
     "make_venv",
     "require_root",

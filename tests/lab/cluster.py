@@ -1,4 +1,4 @@
-"""A cluster as users have it, and `zg dev` for the tests that cannot pass there yet."""
+"""A cluster as users have it, and `zg dev` for the tests that need its shared gateway."""
 
 import itertools
 import re
@@ -6,6 +6,7 @@ import shlex
 import shutil
 import subprocess
 from contextlib import AbstractContextManager, ExitStack
+from functools import cached_property
 
 from .link import Link
 from .machine import Machine
@@ -54,7 +55,7 @@ def log_in(operator, person, account):
 
 
 class Cluster(AbstractContextManager):
-    """A `server`, `workers` and the users' `laptop`, set up with the commands of the README.
+    """A `server`, `workers` and the users' `laptop`, set up with `zg server init` and `zg join`.
 
     Each is a `Machine`, so they share no files. `operator` is root's shell on the server.
 
@@ -187,13 +188,20 @@ class DevCluster:
             ZG_CLUSTER=str(self.directory),
             XDG_RUNTIME_DIR=str(machine.folder),
         )
-        self.operator.start("dev", f"zg dev --dir {self.directory} {options}", "web page:")
+        self.operator.start("dev", f"zg dev --dir {self.directory} {options}", "zg ui")
         for log in self.directory.glob("*.log"):
             (machine.logs / log.name).symlink_to(log)
 
-        # The address of the gateway, and the operator's token.
-        page = re.search(r"web page: (\S+)/#token=(\S+)", self.operator.log("dev"))
-        self.url, self.token = page.groups()
+    @cached_property
+    def url(self):
+        """The address of the shared gateway."""
+        settings = (self.directory / "gateway1/settings.toml").read_text()
+        return "http://" + re.search(r'listen = "(.*)"', settings)[1]
+
+    @cached_property
+    def token(self):
+        """An access token of the operator."""
+        return self.operator.ok("zg token add admin").strip()
 
     def login(self, name, person):
         """Logs a shell in to the account `name`, and returns it."""

@@ -117,11 +117,11 @@ class Host(AbstractContextManager):
         home.mkdir(parents=True)
 
         defaults = {"HOME": str(home), "USER": user, "PATH": self.path, "LANG": "C.UTF-8"}
-        shell = kind(self, home, self._user_id(user, home), defaults | variables)
+        shell = kind(self, home, self.add_user(user, home), defaults | variables)
         shell.give(home)
         return shell
 
-    def _user_id(self, user, home):
+    def add_user(self, user, home):
         return os.geteuid()
 
     def group_id(self, user_id):
@@ -230,8 +230,8 @@ class Machine(Host):
             "mount --make-rshared /",
         ]
 
-    def _user_id(self, user, home):
-        """Creates the Unix user if it is new."""
+    def add_user(self, user, home):
+        """Creates the Unix user if it is new, and returns its id."""
         if user not in self.user_ids:
             assert not self.is_bare, "a bare machine has only the users root and nobody"
             number = FIRST_USER_ID + len(self.user_ids)

@@ -172,6 +172,11 @@ class Person(Shell):
         subprocess.run(command, check=True, cwd=self.folder, stdin=DEVNULL)
         self.give(self.home)
 
+    def start_ui(self, arguments=""):
+        """Starts `zg ui`, and returns the address that it prints."""
+        self.start("ui", f"zg -q ui {arguments}", "http://")
+        return self.log("ui").split()[-1]
+
     def stop_answering(self):
         """Ends the process that answers workers, as if the computer was turned off."""
         find = f"pgrep -u {self.user_id} -f 'answer --[f]oreground'"

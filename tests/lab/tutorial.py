@@ -42,15 +42,22 @@ def steps(name="tutorial"):
             yield Step(*parts.groups())
 
 
+def readme_block(word):
+    """The one block of the README that contains `word`."""
+    page = (REPOSITORY / "README.md").read_text()
+    (block,) = (it for it in re.findall(r"^```\w*\n(.*?)^```", page, re.M | re.S) if word in it)
+    return block
+
+
 def copy_project(reader):
     shutil.copytree(REPOSITORY / "examples/first-project", reader.folder, dirs_exist_ok=True)
     reader.give(reader.folder)
 
 
 def follow(reader):
-    """Follows the whole page in this shell. Its first command starts the cluster."""
-    first, *others = steps()
-    reader.start("dev", first.command, "web page:")
-    first.expect(reader.log("dev"))
-    for step in others:
-        step.run(reader)
+    """Follows the whole page in this shell."""
+    try:
+        for step in steps():
+            step.run(reader)
+    finally:
+        reader.run("echo yes | zg down --purge")

@@ -3,8 +3,8 @@
 Elements are found by the role and name that a screen reader announces, so a button without a name
 fails here, as does every error in the browser's console.
 
-These tests keep `zg dev`, because a user cannot reach the gateway from another machine yet. The
-first two expect a cluster without jobs.
+These tests keep `zg dev`, because they sign in to its shared gateway. The first two expect a
+cluster without jobs.
 """
 
 import re
@@ -102,7 +102,8 @@ def test_runs_an_image(person, dev):
     person.sees("image.tar", "Copy address")
     address = person.browser.find_element("css selector", "[aria-live] code").text
 
-    person.press("link", "Tasks")
+    assert person.texts("nav.places a") == ["Overview", "Jobs", "Nodes", "Files", "Usage"]
+    person.browser.execute_script("location.hash = '#/tasks'")
     person.fill(Image=f"file:{address}", Name="hello")
     person.press("button", "Register")
     person.sees("Tasks hello", "ready")
@@ -300,9 +301,14 @@ def test_cancels_a_job(person):
 
 
 def test_opens_every_view(person):
-    for name in ["Jobs", "Files", "Tasks", "Ledger"]:
+    for name in ["Jobs", "Files"]:
         person.press("link", name)
         person.until(f"view {name}", lambda: person.browser.title == f"{name} · Ziggurat")
+
+    # Nobody uses the ledger, so only the help leads there.
+    assert "Ledger" not in person.texts("nav.places a")
+    person.browser.find_element("css selector", "body").send_keys("?")
+    person.press("link", "ledger")
     assert any("operator" in row for row in person.rows("Accounts"))
     for name in ["Protocols", "Workers for sale", "Agreements", "Reservations"]:
         person.press("link", name)

@@ -1,7 +1,7 @@
 """Looks at each view of the web page as a user and as an operator, at the width of a phone and of a
 desktop.
 
-These tests keep `zg dev`, because a user cannot reach the gateway from another machine yet.
+These tests keep `zg dev`, because they sign in to its shared gateway.
 """
 
 import re
@@ -44,10 +44,6 @@ class Viewer(Visitor):
         # The bars at the top and the bottom of the page could cover it.
         self.browser.execute_script("arguments[0].scrollIntoView({ block: 'center' })", element)
         element.click()
-
-    def resize(self, width):
-        metrics = {"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": False}
-        self.browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
 
     def opens(self, view, *texts):
         """Opens a view, waits for these texts, and checks that it is no wider than the window."""
@@ -144,13 +140,18 @@ def person(request, viewer, dev, ann):
 
 
 def test_sees_whose_jobs_there_are_and_why_they_wait(person, made):
-    for view in ("jobs", ""):
-        person.opens(view)
-        person.has_row(f"^{made.next} next true ann waiting the workers are busy")
-        person.has_row(f"^{made.python} invert Python calls ann failed")
-        person.has_row(
-            f"^{made.private} {'secret true' if person.is_operator else 'private'} operator waiting"
-        )
+    person.opens("jobs")
+    person.has_row(f"^{made.next} next true ann waiting the workers are busy")
+    person.has_row(f"^{made.python} invert Python calls ann failed")
+    person.has_row(
+        f"^{made.private} {'secret true' if person.is_operator else 'private'} operator waiting"
+    )
+
+    person.opens("", "My jobs", "CPUs", "GPUs", "Memory")
+    own, other = (made.private, made.next) if person.is_operator else (made.next, made.private)
+    person.has_row(f"^{own} .* waiting")
+    assert not any(row.startswith(f"{other} ") for row in person.texts("tbody tr"))
+
     person.opens(f"jobs/{made.next}")
     person.until(
         "reason",
@@ -206,13 +207,13 @@ def dots(person):
 def test_sees_a_sweep(person, made):
     person.opens(
         f"jobs/{made.sweep}",
-        "1 chunk failed with exit 3 Chunk 7: the loss is NaN",
+        "1 × the loss is NaN",
         "CPU hours",
         "210 chunks",
     )
     assert (len(sweep_rows(person)), dots(person)) == (100, 210)
     assert sweep_rows(person)[70] == ["71", "0.01", "1"]
-    assert person.texts(".scatter span") == ["lr (logarithmic)"]
+    assert person.texts(".scatter span") == ["Duration", "lr (logarithmic)"]
 
 
 # This takes long, so each person does it at one of the widths.
@@ -220,9 +221,7 @@ def test_sees_a_sweep(person, made):
 def test_sorts_and_filters_the_sweep(person, made):
     person.opens(f"jobs/{made.sweep}", "210 chunks")
     person.click("th button", "lr")
-    assert sweep_rows(person)[0] == ["141", "1e-3", "1"], (
-        "numbers are sorted by their size, and over all chunks"
-    )
+    person.until("smallest rate first", lambda: sweep_rows(person)[0] == ["141", "1e-3", "1"])
     person.click(".pages button", "Show more")
     assert len(sweep_rows(person)) == 200
 
@@ -231,8 +230,9 @@ def test_sorts_and_filters_the_sweep(person, made):
     )
     person.click("th button", "seed")
     person.click("th button", "seed")
-    for value in ("memory", "{seed}"):
-        person.browser.find_element("css selector", f"option[value='{value}']").click()
+    person.until("largest seed first", lambda: sweep_rows(person)[0][2] == "70")
+    for axis, value in enumerate(["memory_bytes", "seed"]):
+        person.browser.find_elements("css selector", f"option[value='{value}']")[axis].click()
     for is_reloaded in (False, True):
         if is_reloaded:
             person.browser.refresh()
@@ -271,6 +271,7 @@ def test_sees_files_by_name_and_changes_only_own_tasks(person):
     person.opens("files/all")
     assert len(person.texts("tbody a[download]")) > len(named)
 
+    person.until("tasks in the menu", lambda: "Tasks" in person.texts("nav.places a"))
     person.opens("tasks", "of-ann", "Register")
     for number, owner in ((1, "operator"), (2, "ann")):
         person.opens(f"tasks/{number}", f"of-{owner}")

@@ -57,6 +57,10 @@ class Visitor:
         self.browser.get(f"{url}/#token={token}")
         self.until(name, lambda: self.texts("#caller") == [name])
 
+    def resize(self, width, height=800):
+        metrics = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
+        self.browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
+
     def until(self, what, look):
         """Repeats `look` until it returns something."""
         end = time.monotonic() + PATIENCE

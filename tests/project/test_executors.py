@@ -4,8 +4,8 @@ files.
 The programs are in `programs/`. Those of `changed/` run with a local pool and with ours, and must
 print and write the same.
 
-These tests keep `zg dev`, because Python needs the gateway, which a user cannot reach from another
-machine yet.
+These tests keep `zg dev`, because some need its shared gateway, which listens on loopback.
+../test_tutorial.py runs the executor from another machine.
 """
 
 import ast
@@ -61,7 +61,7 @@ def ann(request, dev, laptop):
     ann.give(ann.folder)
 
     yield dev.login("ann", ann)
-    dev.operator.run("zg job cancel all")
+    ann.run("zg job cancel all")
 
 
 def cases_in(program):
@@ -107,7 +107,9 @@ def test_the_tests_of_cpython_pass(ann):
 
 
 @pytest.mark.parametrize("case", cases_in("behaviour.py"))
-def test_behaviour(ann, case):
+def test_behaviour(ann, dev, case):
+    if "outage" in case:
+        ann.variables |= {"GATEWAY": dev.url, "GATEWAY_TOKEN": ann.ok("zg token add").strip()}
     ann.ok(
         f"python -m pytest -q -p no:cacheprovider --disable-plugin-autoload 'behaviour.py::{case}'"
     )
@@ -210,10 +212,7 @@ def test_zg_dev_is_found_without_a_login(dev):
 @pytest.mark.parametrize("ann", ["root"], indirect=True)
 def test_the_cluster_is_found_or_its_absence_named(ann, dev):
     ann.write(READER)
-    shown = json.loads(ann.ok("zg --json token show"))
-    assert ann.ok("zg token show") == f"ZG_URL={shown['urls'][0]}\nZG_TOKEN={shown['token']}\n"
-
-    given = f"ZG_URL={shown['urls'][0]} ZG_TOKEN={shown['token']}"
+    given = f"ZG_URL={dev.url} ZG_TOKEN={ann.ok('zg token add').strip()}"
     python = ann.ok("command -v python").strip()
     # The token's account gets the files, although zg has the key of another one.
     ann.ok(f"ZG_CLUSTER={dev.directory} {given} python a.py", "x\n")
@@ -229,7 +228,7 @@ def test_the_cluster_is_found_or_its_absence_named(ann, dev):
         == "x\n"
     )
     ann.fails(f"PATH=/usr/bin {python} a.py", "put zg in PATH, or set ZG_URL")
-    ann.fails("HOME=/nowhere python a.py", "zg dev")
+    ann.fails("HOME=/nowhere python a.py", "zg up")
 
     # A home directory is no project, so only what is allowed leaves it.
     ann.write(
@@ -266,7 +265,7 @@ def test_ctrl_c_in_snakemake_cancels_a_job_that_was_just_accepted(ann):
     ann.write(
         {
             "Snakefile": "rule slow:\n  output: 'never'\n  shell: 'sleep 1000'\n",
-            "bin/zg": f'#!/bin/sh\n[ "$2" = answer ] && kill -INT 0\nexec {zg} "$@"\n',
+            "bin/zg": f'#!/bin/sh\ncase $* in *" answer"*) kill -INT 0; esac\nexec {zg} "$@"\n',
         }
     )
 

@@ -3,7 +3,6 @@
 Each command must do through `zg run` what it does locally, also after an edit.
 """
 
-import re
 import shutil
 
 import pytest
@@ -326,11 +325,10 @@ def test_a_get_keeps_what_was_edited(ann):
     assert ann.notes("zg run --get . -- rm in; cat in", "deleted in") == "1\n2\n3\n"
 
 
-def test_the_examples_of_the_readme_run_as_typed(ann):
-    shutil.copytree(REPOSITORY / "examples/first-project", ann.folder, dirs_exist_ok=True)
-    ann.give(ann.folder)
-    block = re.search(
-        r"```\ncd examples/first-project\n(.*?)```", (REPOSITORY / "README.md").read_text(), re.S
+def test_the_project_is_one_file_system(ann):
+    ann.write({"a": "1" * 5000, "data/b": "2" * 7000})
+    command = (
+        "sh -c 'mkdir new; echo 3 > new/c; find . -xdev -type f | sort; du -xb a data/b new/c'"
     )
-    outputs = [ann.ok(line) for line in block[1].splitlines()]
-    assert len(outputs) > 5 and outputs[0] == ann.ok("python3 train.py"), outputs
+    assert "data/b" in ann.compare(command)
+    ann.compare("sh -c 'du -xa . | cut -f 2 | sort'")

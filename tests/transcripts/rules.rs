@@ -25,7 +25,7 @@ fn the_daily_verbs_come_first_and_are_also_below_job() {
 }
 
 #[test]
-fn the_help_lists_all_commands_except_the_roles_and_man() {
+fn the_help_lists_all_commands_except_those_for_installers_and_programs() {
     let help = Help::of(Vec::new());
     let mut expected = [&help.commands()[..], &UNLISTED, &["ls", "help"]].concat();
     expected.sort_unstable();
@@ -55,8 +55,8 @@ fn every_noun_has_the_same_verbs_and_aliases() {
         let noun = help.words.join(" ");
         for verb in help.commands() {
             let alias = match (noun.as_str(), verb) {
-                // `job ls` also lists files, `token show` prints a token, and a grant is revoked.
-                ("" | "job", "list" | "ls") | ("token", "show") | ("ledger account", "revoke") => {
+                // `job ls` also lists files, and a grant is revoked.
+                ("" | "job", "list" | "ls") | ("ledger account", "revoke") => {
                     continue;
                 }
                 (_, "list") => "ls",

@@ -4,8 +4,10 @@ use std::process::{Command, Output};
 use std::sync::OnceLock;
 
 /// The commands that `zg --help` does not list.
-pub const UNLISTED: [&str; 7] = [
+pub const UNLISTED: [&str; 9] = [
     "answer",
+    "up-agent",
+    "completions",
     "man",
     "master",
     "loadbalancer",

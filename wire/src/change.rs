@@ -173,7 +173,7 @@ pub enum AccessChange {
         account: AccountId,
         user: Option<NamedUser>,
     },
-    /// Records the address at which a gateway serves the REST API, so that programs find it.
+    /// Records the address of a gateway. Only gateways of 0.1.0 send it.
     #[bilrost(tag(7), message)]
     AddGateway { url: String },
     /// Changes the limits of accounts, or the pools of the cluster.

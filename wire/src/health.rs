@@ -35,6 +35,16 @@ impl DiskState {
     }
 }
 
+/// The file system on which a node keeps its files, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct DiskSpace {
+    /// What users other than root can still write.
+    #[bilrost(1)]
+    pub free: u64,
+    #[bilrost(2)]
+    pub size: u64,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct MasterHealth {
     #[bilrost(1)]

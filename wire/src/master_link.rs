@@ -51,6 +51,9 @@ pub struct NodeNames {
     /// See `NodeRecord::program_trouble`.
     #[bilrost(8)]
     pub program_trouble: Option<String>,
+    /// See `NodeRecord::server_keys`.
+    #[bilrost(tag(9), encoding(packed))]
+    pub server_keys: Vec<crate::ClientKey>,
 }
 
 /// See the module documentation. Each method appends its actions to `actions`.

@@ -11,6 +11,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Command, FromArgMatches};
+use node::Via;
 use node::invitation::InvitationFile;
 use node::join::JoinOptions;
 use node::program::{self, RoleArguments};
@@ -42,6 +43,11 @@ pub struct WorkerOptions {
     /// Offer a pool, from which jobs take with --resource
     #[arg(long = "resource", value_name = "NAME=N", value_parser = parse_pool)]
     pub resources: Vec<(String, u64)>,
+    /// Reach the cluster through this host, with ssh
+    ///
+    /// ssh must log in without asking, or else the worker cannot connect again by itself.
+    #[arg(long, value_name = "HOST", value_parser = node::ssh::parse_destination)]
+    pub via: Option<String>,
     /// Stop after a duration such as 8h, or at @SECONDS since 1970
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
@@ -99,6 +105,7 @@ impl WorkerOptions {
             mem,
             labels,
             resources,
+            via,
             until,
             trust_all_accounts,
             guest,
@@ -119,6 +126,7 @@ impl WorkerOptions {
                 .iter()
                 .map(|(name, amount)| format!("--resource={name}={amount}")),
         );
+        arguments.extend(via.iter().map(|host| format!("--via={host}")));
         arguments.extend(until.iter().map(|until| format!("--until={until}")));
         let limit = |IdleLimit(limit)| {
             limit.map_or("never".into(), |limit: Duration| {
@@ -146,12 +154,19 @@ impl WorkerOptions {
         self.guest || !self.no_guest && !has_settings && BatchJob::of_environment().is_some()
     }
 
+    pub fn via(&self) -> Via {
+        Via::new(self.via.clone())
+    }
+
     fn load(&self, settings: &Path) -> Result<Config, ShellError> {
         let mut config = Config::load(settings)?;
         config.slots = self.cpus.or(config.slots);
         config.memory = self.mem.or(config.memory);
         config.labels.extend(self.labels.iter().cloned());
         config.resources.extend(self.resources.iter().cloned());
+        if self.via.is_some() {
+            config.via = self.via();
+        }
         config.until = self.until.clone().or(config.until);
         config.trust_all_accounts |= self.trust_all_accounts;
         Ok(config)
@@ -216,7 +231,7 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
 
 fn check(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError> {
     sandbox::check_kernel()?;
-    options.load(&common.settings(Role::Worker)?)?;
+    options.load(&common.settings(Role::Worker, &options.via())?)?;
     println!("{}", program::CHECK_PASSED);
     Ok(())
 }
@@ -230,7 +245,7 @@ fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError
                 "only a guest leaves when it is idle: add --guest, or leave out --idle".into(),
             );
         }
-        let mut config = options.load(&common.settings(Role::Worker)?)?;
+        let mut config = options.load(&common.settings(Role::Worker, &options.via())?)?;
         guest::fit_size(&mut config, batch_job.as_ref());
         return shell::run(&config);
     }
@@ -250,6 +265,7 @@ fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError
             let join = JoinOptions {
                 name: Some(name),
                 is_guest: true,
+                via: options.via(),
                 ..common.place.join_options()
             };
             let own = dir.process_dir();

@@ -35,8 +35,9 @@ pub struct Config {
     pub certificate: PathBuf,
     /// Address of a control socket. Default: it accepts no connections.
     pub bind: Option<String>,
-    /// Host name or IP address at which other machines reach it. Default: the host in `bind`; if
-    /// that is `0.0.0.0`, the address from which it reaches the masters, found at each start.
+    /// Host name or IP address at which other machines reach it. Default: the host in `bind`. If
+    /// that is `*`, all its addresses are announced too, unless this is a loopback address. If it
+    /// is `0.0.0.0`, the default is the one from which it reaches the masters.
     #[serde(default, deserialize_with = "node::settings::optional_host")]
     pub address: Option<String>,
     /// Directory with the public certificates (`*.key`) of peers to admit besides those that the
@@ -45,6 +46,11 @@ pub struct Config {
     /// The whole address that others connect to, if the port differs from that in `bind` too.
     /// Overrides `address`.
     pub endpoint: Option<String>,
+    /// Hosts through which it reaches the cluster with ssh; also `--via`. The first that answers is
+    /// used. Default: it connects directly.
+    #[serde(default)]
+    #[schemars(with = "Vec<String>")]
+    pub via: node::Via,
     /// Address at which it serves `/metrics`, such as `127.0.0.1:9100`. Default: none.
     pub metrics: Option<SocketAddr>,
     /// The numbers of the CPUs that programs may use. Default: all that the worker may use.

@@ -69,6 +69,13 @@ fn slots_failed(error: io::Error) -> ShellError {
     format!("slots: {error}").into()
 }
 
+/// Deletes the files that a stopped worker has outside of its own directory.
+pub fn remove_scratch(config: &Config) -> io::Result<()> {
+    let scratch = scratch::Scratch::previous(config);
+    directory::Directory::vacate(&scratch)?;
+    scratch::remove_if_made(&scratch)
+}
+
 /// Runs a worker until SIGTERM or SIGINT, and ends everything that it started.
 ///
 /// Once the worker is up, it prints `ready: ENDPOINT` to standard output, or that it binds none.
@@ -79,6 +86,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         node: identity.node,
         boot: identity.boot,
         certificate: Certificate::load(&config.certificate)?,
+        via: config.via.clone(),
     };
 
     let endpoint = start::open_endpoint(config, &ourselves)?;
@@ -105,12 +113,15 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let mut shell = Shell::open(startup, endpoint, stop)?;
 
     let mut membership = Ok(());
-    let mut probe = node::disk::StallProbe::start(&scratch.path).map_err(cannot_start_threads)?;
-    let mut dialer = dialer::Dialer::start().map_err(cannot_start_threads)?;
+    let mut probe = node::disk::DiskProbe::start(&scratch.path).map_err(cannot_start_threads)?;
+    let mut dialer = dialer::Dialer::start(config.via.clone()).map_err(cannot_start_threads)?;
     while !stop.requested() && !shell.core.is_over() && membership.is_ok() {
         shell.turn()?;
         if let Some(is_stalled) = probe.change(shell.now) {
             shell.step(Event::DiskStalled { is_stalled })?;
+        }
+        if let Some(space) = probe.new_space() {
+            shell.step(Event::SpaceMeasured { space })?;
         }
         if let Some(unreachable) = dialer.change(shell.core.needed_endpoints()) {
             shell.step(Event::Dialed { unreachable })?;

@@ -11,14 +11,14 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 
 use content::{
-    Cached, FetchError, Fetching, HolderAddress, NeededData, Supply, SupplyAction, SupplyEvent,
-    SupplySettings, SupplyTask, SupplyTicket, Wanted, WantedRange, take_payload,
+    Cached, FetchError, Fetching, HolderAddress, LocalIdentity, NeededData, Supply, SupplyAction,
+    SupplyEvent, SupplySettings, SupplyTask, SupplyTicket, Wanted, WantedRange, take_payload,
 };
 use node::channel::{self, Inbox, Orders, Outbox, TrySendError};
-use node::{Bell, Certificate, Clock, Endpoint, EndpointConfig, EndpointError, Frame};
+use node::{Bell, Clock, Endpoint, EndpointError, Frame};
 use wire::{
-    BootNonce, ClientKey, Duration, FileAddress, FileId, FileRequest, FixedPart, HaveRequest,
-    NodeId, PeerId, ToClient,
+    ClientKey, Duration, FileAddress, FileId, FileRequest, FixedPart, HaveRequest, NodeId, PeerId,
+    ToClient,
 };
 
 mod bare;
@@ -99,13 +99,11 @@ impl Drop for SupplierInner {
 impl Supplier {
     /// Starts the threads. Storage nodes are set later with `set_holders`.
     pub fn start(
-        node: NodeId,
-        boot: BootNonce,
-        certificate: Certificate,
+        ourselves: &LocalIdentity,
         cache: Arc<dyn FileCache>,
         settings: SupplySettings,
     ) -> Result<Self, EndpointError> {
-        let endpoint = Endpoint::open(EndpointConfig::new(node, boot, certificate))?;
+        let endpoint = Endpoint::open(ourselves.endpoint_config())?;
         let bell = endpoint.bell();
         let (requests, incoming) = channel::to_owner(REQUESTS_MAX, &bell);
         let (done, finished) = channel::to_owner(TASKS_MAX, &bell);

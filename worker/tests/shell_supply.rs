@@ -227,14 +227,13 @@ impl Drop for SmallDisk {
 }
 
 fn site_of(storages: Vec<Storage>, cache: Arc<Cache>, dir: tempfile::TempDir) -> Site {
-    let (node, boot) = (NodeId([1; 16]), BootNonce::new(1, 1));
-    let supplier = Supplier::start(
-        node,
-        boot,
-        Certificate::new(),
-        cache.clone(),
-        SupplySettings::default(),
-    );
+    let ourselves = content::LocalIdentity {
+        node: NodeId([1; 16]),
+        boot: BootNonce::new(1, 1),
+        certificate: Certificate::new(),
+        via: node::Via::default(),
+    };
+    let supplier = Supplier::start(&ourselves, cache.clone(), SupplySettings::default());
     let supplier = supplier.expect("started");
     supplier.set_holders(
         storages

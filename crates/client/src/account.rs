@@ -8,8 +8,8 @@ use std::path::Path;
 use node::directory::ProcessDir;
 use node::invitation::InvitationFile;
 use node::settings::Server;
-use node::settings::file::masters_line;
-use node::{Certificate, Invitation};
+use node::settings::file::client_settings;
+use node::{Certificate, Invitation, Via};
 use wire::change::{AccessChange, NewInvitation, NewToken, Sharing};
 use wire::owner::NamedUser;
 use wire::query::{FindTokenOwner, GetOwnAccount, ListAccounts, ListEvents, TokenAccount};
@@ -25,16 +25,16 @@ use crate::{ClientError, Cluster, Connection};
 
 /// Accepts an invitation for a user: registers a new key, and writes the cluster directory `dir`
 /// for it. If this is interrupted, it can be repeated.
-pub fn accept(invitation: &Invitation, dir: &Path) -> Result<Cluster, ClientError> {
+pub fn accept(invitation: &Invitation, dir: &Path, via: &Via) -> Result<Cluster, ClientError> {
     let settings = dir.join("cluster.toml");
     if settings.exists() {
         let why = "already belongs to a cluster. Choose another name with --name, or another directory with --cluster";
         return Err(ClientError::local(dir.display(), why));
     }
     let own = ProcessDir(dir.to_owned()).certificate(Role::Client, &invitation.account);
-    own.and_then(|own| invitation.register(&own, false))
+    own.and_then(|own| invitation.register(&own, false, via))
         .map_err(|error| ClientError::local("cannot log in", error))?;
-    write_new(&settings, &masters_line(&invitation.masters))?;
+    write_new(&settings, &client_settings(&invitation.masters, via))?;
     Cluster::load(dir)
 }
 
@@ -152,13 +152,6 @@ impl Connection {
         };
         self.change_access(&AccessChange::AddToken(token))?;
         Ok(wire::hex(&certificate.secret.expect("it was just made")))
-    }
-
-    /// Records the address at which a gateway serves the REST API. Restricted to gateways and
-    /// operators.
-    pub fn add_gateway(&mut self, url: &str) -> Result<(), ClientError> {
-        self.change_access(&AccessChange::AddGateway { url: url.into() })
-            .map(drop)
     }
 
     /// Returns the account that owns a token, with only this token among its keys. Restricted to

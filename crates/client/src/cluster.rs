@@ -9,9 +9,9 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use node::Certificate;
 use node::settings::Server;
-use node::settings::file::masters_line;
+use node::settings::file::client_settings;
+use node::{Certificate, Via};
 use serde::Deserialize;
 use wire::{ClientKey, NodeId, Role};
 
@@ -24,6 +24,9 @@ use crate::known_clusters::KnownClusters;
 /// The environment variable with the path of the cluster directory.
 pub const CLUSTER_VARIABLE: &str = "ZG_CLUSTER";
 
+/// The file that marks the directory of a cluster that `zg up` has made, and lists its machines.
+pub const UP_FILE: &str = "up.json";
+
 /// Number of endpoints of one master that cluster.toml keeps.
 const ENDPOINTS_PER_MASTER_MAX: usize = 3;
 
@@ -33,16 +36,20 @@ pub struct Cluster {
     pub dir: PathBuf,
     /// The control sockets of the masters.
     pub masters: Vec<Server>,
+    /// How this machine reaches the nodes.
+    pub via: Via,
     /// The client's certificate, with its secret key.
     pub certificate: Certificate,
     /// The node ID in the certificate.
     pub node: NodeId,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ClusterFile {
     masters: Vec<Server>,
+    #[serde(default)]
+    via: Via,
 }
 
 impl Cluster {
@@ -94,6 +101,7 @@ impl Cluster {
         Ok(Self {
             dir: dir.to_owned(),
             masters: file.masters,
+            via: file.via,
             certificate,
             node,
         })
@@ -155,7 +163,17 @@ impl Cluster {
         self.change_masters(|masters| masters.retain(|master| master.key != key))
     }
 
+    /// Changes the hosts in cluster.toml through which the cluster is reached. Open connections are
+    /// not affected.
+    pub fn set_via(&self, via: Via) -> Result<(), ClientError> {
+        self.change_file(|file| file.via = via)
+    }
+
     fn change_masters(&self, change: impl FnOnce(&mut Vec<Server>)) -> Result<(), ClientError> {
+        self.change_file(|file| change(&mut file.masters))
+    }
+
+    fn change_file(&self, change: impl FnOnce(&mut ClusterFile)) -> Result<(), ClientError> {
         let broken = |why: String| ClientError::Cluster {
             path: self.dir.clone(),
             why,
@@ -164,26 +182,26 @@ impl Cluster {
         let read =
             |path: &Path| node::settings::load(path).map_err(|error| broken(error.to_string()));
 
-        let ClusterFile { masters: before } = read(&path)?;
-        let mut masters = before.clone();
-        change(&mut masters);
-        if masters == before {
+        let before: ClusterFile = read(&path)?;
+        let mut after = before.clone();
+        change(&mut after);
+        if after == before {
             return Ok(());
         }
-        if masters.is_empty() {
+        if after.masters.is_empty() {
             return Err(broken(
                 "cannot remove the last master from cluster.toml".into(),
             ));
         }
 
-        let text = masters_line(&masters);
+        let text = client_settings(&after.masters, &after.via);
         let fresh = self
             .dir
             .join(format!("cluster.toml.{}.new", NodeId::random()));
         let written = write_like(&path, &fresh, &text)
             .map_err(|error| broken(format!("cluster.toml: {error}")));
         // The endpoint may contain characters that break the file.
-        let is_valid = || read(&fresh).is_ok_and(|file: ClusterFile| file.masters == masters);
+        let is_valid = || read(&fresh).is_ok_and(|file: ClusterFile| file == after);
         let replaced = written.and_then(|()| {
             if !is_valid() {
                 return Err(broken(

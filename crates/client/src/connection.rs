@@ -105,7 +105,10 @@ impl Connection {
         // them.
         let (upper, lower) = NodeId::random().halves();
         let boot = BootNonce::new(1, upper as u32);
-        let config = EndpointConfig::new(cluster.node, boot, cluster.certificate.clone());
+        let config = EndpointConfig {
+            via: cluster.via.clone(),
+            ..EndpointConfig::new(cluster.node, boot, cluster.certificate.clone())
+        };
         let mut endpoint = Endpoint::open(config).map_err(failed)?;
 
         let mut connections = Vec::new();
@@ -530,11 +533,12 @@ impl Connection {
     }
 
     fn endpoints(&self) -> String {
-        self.masters
-            .addresses()
-            .map(|(_, master)| master.endpoint.as_str())
-            .collect::<Vec<_>>()
-            .join(", ")
+        let addresses = self.masters.addresses();
+        let endpoints: Vec<&str> = addresses.map(|(_, master)| &*master.endpoint).collect();
+        match &self.cluster.via {
+            via if via.is_direct() => endpoints.join(", "),
+            via => format!("{}, through {via}", endpoints.join(", ")),
+        }
     }
 }
 
@@ -565,6 +569,7 @@ mod tests {
             .port();
         let endpoint = format!("tcp://127.0.0.1:{port}");
         let cluster = Cluster {
+            via: node::Via::default(),
             dir: "/nowhere".into(),
             masters: vec![Server {
                 endpoint: endpoint.clone(),

@@ -1,148 +1,210 @@
 //! Why the chunks of a job failed.
+//!
+//! Every exception of Python is exit code 1, so failures are grouped by their last line too.
+
+mod mask;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::record::{ChunkRecord, JobRecord};
-use wire::{Cause, ChunkState, FileAddress, NodeId, OutputStream};
+use wire::{Cause, ChunkState, NodeId};
 
-use crate::{ClientError, Connection, ReadList};
+use crate::escape::printable;
+use crate::{ClientError, Connection, LoadedTable};
 
-/// Number of bytes at the end of a stream that are searched for each of its last lines.
-const LAST_LINE_SIZE_MAX: u64 = 1024;
-/// Maximum number of failure groups for which an example is read.
-const EXAMPLES_MAX: usize = 10;
+/// Maximum number of failed chunks whose last lines are read.
+const SAMPLE_SIZE: usize = 1_000;
 
-/// Failed chunks with the same cause.
+/// The failed chunks of a job.
+#[derive(Clone, Debug, Default)]
+pub struct Failures {
+    /// The commonest first.
+    pub groups: Vec<FailureGroup>,
+    /// The number of chunks that were examined, if that is not all. The groups then describe those,
+    /// and their counts are estimates for the whole job.
+    pub sample: Option<u64>,
+}
+
+/// Failed chunks with the same cause, and the same last line apart from numbers and paths.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FailureGroup {
     /// For example `exit 4`, `signal 9` or `timeout`.
     pub cause: String,
     pub count: u64,
-    /// The number of one of these chunks in the job's array, and the last line of its standard
-    /// error.
+    /// Their last line, with the parts that differ masked. Empty if they have none, or if they were
+    /// stopped from outside.
+    pub message: String,
+    /// The parameters that they all have, but not all chunks of the job.
+    pub shared: Vec<(String, String)>,
+    /// The number of one of these chunks in the job's array, and its last line.
     pub example: (u64, String),
     /// The name of the worker on which all of them ran, if several did and other workers have
     /// finished chunks.
     pub only_worker: Option<String>,
 }
 
-impl Connection {
-    /// The failed chunks by cause, the most frequent one first.
-    pub fn failures(&mut self, job: &JobRecord) -> Result<Vec<FailureGroup>, ClientError> {
-        let chunks = if job.counts.failed > 0 {
-            self.chunks(job.job)?
-        } else {
-            Vec::new()
+impl FailureGroup {
+    /// For example: 8 x `loss is NaN at step N`, all with lr=1
+    pub fn summary(&self, is_estimate: bool) -> String {
+        let mut text = format!("{}{}", if is_estimate { "about " } else { "" }, self.count);
+        text += &match &*self.message {
+            "" => format!(" failed with {}", self.cause),
+            message => format!(" x `{message}`"),
         };
-        let mut groups = BTreeMap::<String, Vec<&ChunkRecord>>::new();
-        for chunk in chunks
-            .iter()
-            .filter(|chunk| chunk.state == ChunkState::Failed)
-        {
-            groups.entry(cause_text(chunk)).or_default().push(chunk);
+
+        if !self.shared.is_empty() {
+            let pairs = self
+                .shared
+                .iter()
+                .map(|(name, value)| format!("{name}={value}"));
+            text += &format!(", all with {}", Vec::from_iter(pairs).join(" "));
         }
-        let mut groups: Vec<(String, Vec<&ChunkRecord>)> = groups.into_iter().collect();
-        groups.sort_by_key(|(_, failed)| std::cmp::Reverse(failed.len()));
+        printable(text.as_bytes())
+    }
+}
 
-        let finished_on: BTreeSet<NodeId> = chunks
-            .iter()
-            .filter(|chunk| chunk.state == ChunkState::Finished)
-            .filter_map(|chunk| chunk.node)
-            .collect();
+/// A failed chunk and its last line.
+type Failed<'a> = (&'a ChunkRecord, String);
 
-        let mut failures = Vec::new();
-        for (position, (cause, failed)) in groups.into_iter().enumerate() {
-            let chunk = failed[0];
-            let count = failed.len() as u64;
-            let is_alone = |node: &NodeId| {
-                !finished_on.contains(node) && failed.iter().all(|it| it.node == Some(*node))
-            };
-            let only_worker = match chunk
-                .node
-                .filter(|node| count > 1 && !finished_on.is_empty() && is_alone(node))
-            {
-                Some(id) => self
-                    .nodes()?
-                    .into_iter()
-                    .find(|node| node.node == id)
-                    .map(|node| node.full_name()),
-                None => None,
-            };
+impl Connection {
+    /// Groups the failed chunks. If storage does not answer, they are grouped by cause alone.
+    pub fn failures(&mut self, job: &JobRecord) -> Result<Failures, ClientError> {
+        if job.counts.failed == 0 {
+            return Ok(Failures::default());
+        }
 
-            let line = if position < EXAMPLES_MAX {
-                self.last_lines(chunk, OutputStream::Error, 1).concat()
+        let chunks = self.chunks(job.job)?;
+        let of_state = |state| chunks.iter().filter(move |chunk| chunk.state == state);
+        let total = of_state(ChunkState::Failed).count();
+        let examined = sample(of_state(ChunkState::Failed).collect());
+        let lines = self.last_line_of_each(&examined).unwrap_or_default();
+        let table = self.table_of(job).unwrap_or_default();
+
+        let mut by_error = BTreeMap::<(String, String), Vec<Failed<'_>>>::new();
+        for (position, chunk) in examined.iter().enumerate() {
+            let line = lines.get(position).cloned().and_then(Result::ok).flatten();
+            let line = line.unwrap_or_default();
+            let error = if has_own_error(chunk) {
+                mask::masked(&line)
             } else {
                 String::new()
             };
-            failures.push(FailureGroup {
-                cause,
-                count,
-                example: (job.array.number(chunk.chunk), line),
-                only_worker,
+            by_error
+                .entry((cause_text(chunk), error))
+                .or_default()
+                .push((chunk, line));
+        }
+        let mut members: Vec<Vec<Failed<'_>>> = by_error.into_values().collect();
+        members.sort_by_key(|failed| (std::cmp::Reverse(failed.len()), failed[0].0.chunk));
+
+        let varied = varied_columns(job, &table, &sample(chunks.iter().collect()));
+        let finished_on: BTreeSet<NodeId> = of_state(ChunkState::Finished)
+            .filter_map(|it| it.node)
+            .collect();
+        let nodes = self.nodes()?;
+
+        let mut groups = Vec::new();
+        for failed in members {
+            let (first, line) = &failed[0];
+            let lines: Vec<&str> = failed.iter().map(|(_, line)| &**line).collect();
+            let worker = only_worker(&failed, &finished_on);
+            let worker = nodes.iter().find(|node| Some(node.node) == worker);
+
+            groups.push(FailureGroup {
+                cause: cause_text(first),
+                count: ((failed.len() * total + examined.len() / 2) / examined.len()) as u64,
+                message: if has_own_error(first) {
+                    mask::common_form(&lines)
+                } else {
+                    String::new()
+                },
+                shared: shared_parameters(job, &table, &failed, &varied),
+                example: (job.array.number(first.chunk), line.clone()),
+                only_worker: worker.map(|node| node.full_name()),
             });
         }
-        Ok(failures)
-    }
 
-    /// The last lines that a chunk has written to a stream; none if storage does not answer.
-    pub fn last_lines(
-        &mut self,
-        chunk: &ChunkRecord,
-        stream: OutputStream,
-        count: usize,
-    ) -> Vec<String> {
-        let end = end_of(chunk, stream, count);
-        let bytes = end.and_then(|end| self.read_bytes(end).ok());
-        last_lines_in(&bytes.unwrap_or_default(), count)
-    }
-
-    /// Makes a list of chunks that are read with `last_line`.
-    pub fn last_line_list(&mut self, chunks: &[ChunkRecord]) -> ReadList {
-        self.piece_list(chunks.iter().flat_map(ends_with_last_line))
-    }
-
-    /// The last line of a failed chunk's standard error, or else of its standard output.
-    pub fn last_line(
-        &mut self,
-        list: &mut ReadList,
-        chunk: &ChunkRecord,
-    ) -> Result<Option<String>, ClientError> {
-        for end in ends_with_last_line(chunk) {
-            let mut bytes = Vec::new();
-            self.read_piece(list, end, &mut bytes)?;
-            if let Some(line) = last_lines_in(&bytes, 1).pop() {
-                return Ok(Some(line));
-            }
-        }
-        Ok(None)
+        let sample = (examined.len() < total).then_some(examined.len() as u64);
+        Ok(Failures { groups, sample })
     }
 }
 
-fn ends_with_last_line(chunk: &ChunkRecord) -> impl Iterator<Item = FileAddress> {
-    let error = end_of(chunk, OutputStream::Error, 1).filter(|_| chunk.state == ChunkState::Failed);
-    error
-        .into_iter()
-        .chain(end_of(chunk, OutputStream::Output, 1))
+/// At most `SAMPLE_SIZE` of these chunks, in order. Every n-th chunk could miss a value of a
+/// parameter altogether, so they are chosen by a hash.
+fn sample(mut chunks: Vec<&ChunkRecord>) -> Vec<ChunkRecord> {
+    if chunks.len() > SAMPLE_SIZE {
+        chunks.sort_by_cached_key(|chunk| content::hash_bytes(&chunk.chunk.to_le_bytes()).0);
+        chunks.truncate(SAMPLE_SIZE);
+        chunks.sort_by_key(|chunk| chunk.chunk);
+    }
+    chunks.into_iter().cloned().collect()
 }
 
-/// The piece of a stream in which its last `count` lines are searched.
-fn end_of(chunk: &ChunkRecord, stream: OutputStream, count: usize) -> Option<FileAddress> {
-    let address = chunk.result?.bundle?.stream(stream)?;
-    let (_, length) = address.piece?;
-    address.skip(length.saturating_sub(LAST_LINE_SIZE_MAX * count as u64))
+/// False if the chunk was stopped from outside or has crashed silently, so that its last line is
+/// only how far it got.
+fn has_own_error(chunk: &ChunkRecord) -> bool {
+    let outside = [
+        Cause::Timeout,
+        Cause::Oom,
+        Cause::WorkerLost,
+        Cause::WorkerEnded,
+    ];
+    let bundle = chunk.result.and_then(|result| result.bundle);
+    let is_silent = bundle.is_none_or(|bundle| bundle.stderr_length == 0);
+
+    let has_cause = |it: &Cause| cause(chunk) == Some(it.word());
+    !(outside.iter().any(has_cause) || is_silent && has_cause(&Cause::Signal))
 }
 
-fn last_lines_in(bytes: &[u8], count: usize) -> Vec<String> {
-    let text = String::from_utf8_lossy(bytes);
-    // A progress bar overwrites its line.
-    let shown = |line: &str| {
-        line.rsplit('\r')
-            .find(|part| !part.is_empty())
-            .unwrap_or_default()
-            .to_owned()
-    };
-    let lines: Vec<String> = text.trim_end().lines().map(shown).collect();
-    lines[lines.len().saturating_sub(count)..].to_vec()
+/// The parameters that differ among these chunks.
+fn varied_columns(
+    job: &JobRecord,
+    table: &LoadedTable,
+    chunks: &[ChunkRecord],
+) -> BTreeSet<String> {
+    let common = common_cells(job, table, chunks.iter());
+    let columns = table.table.columns().into_iter().map(str::to_owned);
+    columns
+        .filter(|column| common.iter().all(|(name, _)| name != column))
+        .collect()
+}
+
+fn shared_parameters(
+    job: &JobRecord,
+    table: &LoadedTable,
+    failed: &[Failed<'_>],
+    varied: &BTreeSet<String>,
+) -> Vec<(String, String)> {
+    if failed.len() < 2 {
+        return Vec::new();
+    }
+    let mut common = common_cells(job, table, failed.iter().map(|(chunk, _)| *chunk));
+    common.retain(|(name, _)| varied.contains(name));
+
+    let as_text =
+        |(name, cell): (String, Vec<u8>)| (name, String::from_utf8_lossy(&cell).into_owned());
+    common.into_iter().map(as_text).collect()
+}
+
+/// The cells that are equal in the rows of all these chunks.
+fn common_cells<'a>(
+    job: &JobRecord,
+    table: &LoadedTable,
+    chunks: impl Iterator<Item = &'a ChunkRecord>,
+) -> Vec<(String, Vec<u8>)> {
+    let mut rows = chunks.map(|chunk| table.row(job.array.number(chunk.chunk)).unwrap_or_default());
+    let mut common = rows.next().unwrap_or_default().0;
+    for row in rows {
+        common.retain(|cell| row.0.contains(cell));
+    }
+    common
+}
+
+fn only_worker(failed: &[Failed<'_>], finished_on: &BTreeSet<NodeId>) -> Option<NodeId> {
+    let node = failed[0].0.node?;
+    let is_alone = failed.iter().all(|(chunk, _)| chunk.node == Some(node));
+    let is_suspect = !finished_on.is_empty() && !finished_on.contains(&node);
+    (failed.len() > 1 && is_alone && is_suspect).then_some(node)
 }
 
 /// Why a chunk failed, such as `exit 4`.

@@ -86,6 +86,16 @@ impl KnownClusters {
         }
     }
 
+    /// Deletes the choice of a cluster that no longer exists, and the directories that are empty then.
+    pub fn tidy(&self) -> io::Result<()> {
+        if self.chosen().is_some_and(|dir| !dir.exists()) {
+            self.choose(DEV)?;
+        }
+        let _ = fs::remove_dir(self.home.join("clusters"));
+        let _ = fs::remove_dir(&self.home);
+        Ok(())
+    }
+
     /// Adds a link to a cluster directory, unless it is known. Returns its name, which is `wanted`
     /// if that is free.
     pub fn add(&self, wanted: &str, dir: &Path) -> io::Result<String> {

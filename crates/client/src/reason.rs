@@ -9,7 +9,7 @@ use wire::{
     Record, Role, ToClient,
 };
 
-pub use crate::failure::{FailureGroup, cause, cause_text};
+pub use crate::failure::{FailureGroup, Failures, cause, cause_text};
 use crate::quantity::age_text;
 use crate::usage::{hours, hours_text};
 use crate::{ClientError, Connection};

@@ -105,6 +105,16 @@ impl Failure {
         ExitCode::from(self.exit)
     }
 
+    /// The message, followed by the hint.
+    pub fn sentences(&self) -> String {
+        let message = self.message.trim_end_matches('.');
+        if self.hint.is_empty() {
+            message.to_owned()
+        } else {
+            format!("{message}. {}", self.hint)
+        }
+    }
+
     /// The text for standard error, for people or as JSON. It ends with a newline.
     pub fn text(&self, json: bool) -> String {
         if json {
@@ -114,12 +124,7 @@ impl Failure {
             }
             format!("{}\n", json!({ "error": error }))
         } else {
-            let next = if self.hint.is_empty() {
-                String::new()
-            } else {
-                format!(". {}", self.hint)
-            };
-            let text = format!("error: {}{next}", self.message.trim_end_matches('.'));
+            let text = format!("error: {}", self.sentences());
             // Newlines in file names are replaced. Our own line breaks are followed by two spaces,
             // and are kept.
             let lines: Vec<String> = text
@@ -128,6 +133,12 @@ impl Failure {
                 .collect();
             format!("{}\n", lines.join("\n  "))
         }
+    }
+}
+
+impl From<node::ssh::SshError> for Failure {
+    fn from(error: node::ssh::SshError) -> Self {
+        Self::new(ErrorCode::NoLeader, error.to_string()).hint(format!("Try: ssh {}", error.host))
     }
 }
 
@@ -142,7 +153,9 @@ impl From<node::JoinError> for Failure {
             JoinError::Identity(_) => ErrorCode::InUse,
             JoinError::Io { .. } => ErrorCode::LocalFile,
             JoinError::Refused(_) => ErrorCode::NotAllowed,
-            JoinError::Silent { .. } | JoinError::NoLeader { .. } => ErrorCode::NoLeader,
+            JoinError::Silent { .. } | JoinError::NoLeader { .. } | JoinError::Ssh(_) => {
+                ErrorCode::NoLeader
+            }
             JoinError::Certificate(_) | JoinError::Endpoint(_) => ErrorCode::ClusterInvalid,
         };
         Self::new(code, error.to_string())
@@ -153,14 +166,17 @@ impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         let hint = match &error {
             ClientError::NoCluster => {
-                "Start one with zg dev --phase 1 --workers 2, accept an invitation with zg login, or set ZG_CLUSTER"
+                "To start one on this machine: zg up. To use an existing one: zg login FILE"
             }
             ClientError::Cluster { path, .. } if path.exists() => &*format!(
                 "See: ls -la {}; or choose another with --cluster or ZG_CLUSTER",
                 path.display()
             ),
             ClientError::Cluster { .. } => {
-                "Start a cluster with zg dev --phase 1 --workers 2, or set ZG_CLUSTER to an existing one"
+                "Start a cluster with zg up, or set ZG_CLUSTER to an existing one"
+            }
+            ClientError::NoMaster { dir, .. } if dir.join(crate::cluster::UP_FILE).exists() => {
+                "To start what has stopped: zg up"
             }
             ClientError::NoMaster { dir, .. } => {
                 let is_of_dev = dir.join("master1").exists();
@@ -332,7 +348,7 @@ mod tests {
             })
         };
         assert!(broken(existing.path().to_owned()).contains("ls -la"));
-        assert!(broken(existing.path().join("none")).contains("zg dev"));
+        assert!(broken(existing.path().join("none")).contains("zg up"));
     }
 
     #[test]

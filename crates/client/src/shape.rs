@@ -3,7 +3,8 @@
 mod object;
 
 use crate::quantity::size_text;
-use crate::reason::{FailureGroup, WaitReason, cause, logged_reason};
+use crate::reason::{Failures, WaitReason, cause, logged_reason};
+use crate::result_table::{ResultColumn, ResultRow, ResultTable};
 use crate::usage::hours;
 use crate::{ResultEntry, array_text};
 use serde_json::{Value, json};
@@ -123,13 +124,20 @@ pub fn budget(record: &BudgetRecord) -> BudgetJson {
 pub fn explanation(
     job: &JobRecord,
     reason: Option<&WaitReason>,
-    failures: &[FailureGroup],
+    failures: &Failures,
 ) -> ExplanationJson {
-    let failed = failures.iter().map(|group| {
+    let failed = failures.groups.iter().map(|group| {
         let (chunk, line) = &group.example;
         FailureGroupJson {
             cause: group.cause.clone(),
             count: group.count,
+            summary: group.summary(failures.sample.is_some()),
+            message: group.message.clone(),
+            shared: group
+                .shared
+                .iter()
+                .map(|(name, value)| (name.clone(), value.clone().into()))
+                .collect(),
             chunk: *chunk,
             stderr_line: line.clone(),
             only_worker: group.only_worker.clone(),
@@ -141,8 +149,24 @@ pub fn explanation(
         reason: reason.map(|reason| reason.code),
         detail: reason.map(|reason| reason.text.clone()),
         failures: failed.collect(),
+        failures_sampled: failures.sample,
         queue: reason.and_then(|reason| reason.queue.as_ref()).map(queue),
     }
+}
+
+/// The columns of a table of results.
+pub fn result_columns(table: &ResultTable) -> Vec<ResultColumnJson> {
+    let column = |column: &ResultColumn| ResultColumnJson {
+        name: column.name.clone(),
+        kind: column.kind.word(),
+    };
+    table.columns.iter().map(column).collect()
+}
+
+/// A row of a table of results, with a member for each column.
+pub fn result_row(table: &ResultTable, row: &ResultRow) -> serde_json::Map<String, Value> {
+    let cell = |column: &ResultColumn| (column.name.clone(), row.value(column.kind));
+    table.columns.iter().map(cell).collect()
 }
 
 fn queue(queue: &Explanation) -> QueueJson {
@@ -325,6 +349,8 @@ pub fn node(node: &NodeRecord) -> NodeJson {
         endpoint: Some(node.endpoint.clone()).filter(|endpoint| !endpoint.is_empty()),
         next_build: node.next_build.as_ref().map(ToString::to_string),
         is_restarting: node.is_restarting,
+        disk_bytes: node.health.space.map(|space| space.size),
+        disk_free_bytes: node.health.space.map(|space| space.free),
         pid: Some(node.pid).filter(|pid| *pid != 0),
         is_leader: node.is_leader,
         is_primary: node.is_primary,

@@ -155,6 +155,7 @@ fn certificates() -> (tempfile::TempDir, Certificate) {
 fn connect(own: Certificate, masters: &[&ScriptedMaster]) -> Connection {
     let masters = masters.iter().map(|master| master.server.clone()).collect();
     let mut connection = Connection::open(Cluster {
+        via: node::Via::default(),
         dir: "/test".into(),
         masters,
         certificate: own,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use node::{Certificate, Clock, Endpoint, EndpointConfig, EndpointError, Frame, PeerClass};
+use node::{Certificate, Clock, Endpoint, EndpointConfig, EndpointError, Frame, PeerClass, Via};
 use wire::record::{NodeRecord, StoredFile};
 use wire::{
     BootNonce, ClientKey, Duration, FileAddress, FileClass, FileId, FixedPart, Hash, HaveRequest,
@@ -109,7 +109,11 @@ impl Holder {
         certificate: Certificate,
         address: &HolderAddress,
     ) -> Result<Self, EndpointError> {
-        let mut endpoint = Endpoint::open(EndpointConfig::new(node, boot, certificate))?;
+        Self::open(EndpointConfig::new(node, boot, certificate), address)
+    }
+
+    fn open(config: EndpointConfig, address: &HolderAddress) -> Result<Self, EndpointError> {
+        let mut endpoint = Endpoint::open(config)?;
         let peer = endpoint.connect(&address.endpoint, address.key, address.role, address.class)?;
         let random = NodeId::random().halves().0;
         Ok(Self {
@@ -314,6 +318,17 @@ pub struct LocalIdentity {
     pub node: NodeId,
     pub boot: BootNonce,
     pub certificate: Certificate,
+    pub via: Via,
+}
+
+impl LocalIdentity {
+    /// The configuration of an endpoint that binds nothing.
+    pub fn endpoint_config(&self) -> EndpointConfig {
+        EndpointConfig {
+            via: self.via.clone(),
+            ..EndpointConfig::new(self.node, self.boot, self.certificate.clone())
+        }
+    }
 }
 
 /// The open connections of one thread to holders.
@@ -334,12 +349,7 @@ impl Holders {
     pub fn to(&mut self, address: &HolderAddress) -> Result<&mut Holder, EndpointError> {
         let place = (address.endpoint.clone(), address.key);
         if !self.open.contains_key(&place) {
-            let LocalIdentity {
-                node,
-                boot,
-                certificate,
-            } = self.ourselves.clone();
-            let holder = Holder::connect(node, boot, certificate, address)?;
+            let holder = Holder::open(self.ourselves.endpoint_config(), address)?;
             self.open.insert(place.clone(), holder);
         }
         Ok(self.open.get_mut(&place).expect("inserted above"))

@@ -311,7 +311,7 @@ fn unknown() -> Problem {
 }
 
 /// The token in the `Authorization` header.
-fn bearer(headers: &HeaderMap) -> Option<&str> {
+pub fn bearer(headers: &HeaderMap) -> Option<&str> {
     Some(
         headers
             .get(AUTHORIZATION)?

@@ -78,20 +78,19 @@ impl Config {
         Ok(config)
     }
 
-    /// The address at which programs reach a gateway that listens on `bound`. `None` if the
-    /// settings do not tell.
-    pub fn url(&self, bound: SocketAddr) -> Option<String> {
-        if let Some(proxy) = &self.proxy {
-            return Some(format!("{}{}", proxy.origin, proxy.prefix));
-        }
-        let scheme = if self.certificate.is_some() {
-            "https"
-        } else {
-            "http"
-        };
-        match self.names.first().filter(|_| !bound.ip().is_loopback()) {
-            Some(name) => Some(format!("{scheme}://{name}:{}", bound.port())),
-            None => (!bound.ip().is_unspecified()).then(|| format!("{scheme}://{bound}")),
+    /// The settings of a personal gateway. `proxy` is its own address, with the token as the prefix.
+    pub(crate) fn personal(cluster: PathBuf, upload_dir: PathBuf, proxy: Option<Proxy>) -> Self {
+        Self {
+            cluster,
+            listen: default_listen(),
+            names: Vec::new(),
+            proxy,
+            certificate: None,
+            key: None,
+            registries: Vec::new(),
+            docker_socket: None,
+            upload_size_max: default_upload_size_max(),
+            upload_dir: Some(upload_dir),
         }
     }
 

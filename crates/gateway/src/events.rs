@@ -283,6 +283,7 @@ mod tests {
         let certificate = Certificate::from_secret([1; 32]);
         let node = NodeId([1; 16]);
         Feed::new(Arc::new(Cluster {
+            via: node::Via::default(),
             dir: PathBuf::new(),
             masters: Vec::new(),
             certificate,

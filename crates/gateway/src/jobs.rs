@@ -37,7 +37,7 @@ pub fn list(connection: &mut Connection, call: &Call) -> ApiResult {
     let all = call.flag("all")? || is_newest_first;
     let question = ListJobs {
         with_ended: all,
-        of_all_users: true,
+        of_all_users: !call.flag("mine")?,
         is_newest_first,
         page: call.paging()?,
     };
@@ -87,7 +87,39 @@ pub fn submit(connection: &mut Connection, call: &Call) -> ApiResult {
         return Err(Problem::new(ErrorCode::FieldUnknown, "unknown field job")
             .hint("Send a graph to /api/v1/graphs"));
     }
-    let request = JobRequest::from_json(submission(call)?)?;
+    submit_fields(connection, submission(call)?)
+}
+
+/// Submits the stored request of a job with the changes in the body.
+pub fn submit_changed(connection: &mut Connection, call: &Call) -> ApiResult {
+    let job = job(connection, call)?;
+    let Some(stored) = connection.request_of(&job)? else {
+        let message = format!("only its owner can read the request of job {}", job.number);
+        return Err(Problem::new(ErrorCode::NotAllowed, message));
+    };
+
+    let mut fields = JobRequest {
+        hold: false,
+        ..stored
+    }
+    .to_json();
+    apply_patch(&mut fields, submission(call)?);
+    submit_fields(connection, fields)
+}
+
+/// Applies a JSON merge patch (RFC 7396): null removes a member, and objects are merged.
+fn apply_patch(target: &mut Map<String, Value>, patch: Map<String, Value>) {
+    for (name, change) in patch {
+        match (target.get_mut(&name), change) {
+            (_, Value::Null) => drop(target.shift_remove(&name)),
+            (Some(Value::Object(inner)), Value::Object(change)) => apply_patch(inner, change),
+            (_, change) => drop(target.insert(name, change)),
+        }
+    }
+}
+
+fn submit_fields(connection: &mut Connection, fields: Map<String, Value>) -> ApiResult {
+    let request = JobRequest::from_json(fields)?;
     let draft = connection.draft(&request, &mut Referents::default())?;
     connection.check_fit(std::slice::from_ref(&draft))?;
     submitted(&connection.submit(&draft).map_err(Problem::of_change)?)
@@ -252,31 +284,61 @@ fn first_index(job: &JobRecord, call: &Call) -> Result<u32, Problem> {
     })
 }
 
-pub fn table_rows(connection: &mut Connection, call: &Call) -> ApiResult {
+pub fn table(connection: &mut Connection, call: &Call) -> ApiResult {
     let job = job(connection, call)?;
-    let limit = call.limit()?;
-    let first = first_index(&job, call)?;
-    let table = connection.table_of(&job)?;
-    let total = if table.table.is_empty() {
-        0
-    } else {
-        job.counts.total()
+    let offset = call.number("offset")?.min(job.counts.total()) as usize;
+    let count = match call.query.get("count") {
+        Some(_) => call.number("count")?.min(job.counts.total()) as usize,
+        None => usize::MAX,
     };
-    let end = total.min(u64::from(first) + u64::from(limit));
-    let mut rows = Vec::new();
-    for index in u64::from(first)..end {
-        let chunk = job.array.number(index as u32);
-        let cells = table.row(chunk)?.0.into_iter();
-        let row = cells
-            .map(|(column, cell)| (column, String::from_utf8_lossy(&cell).into()))
-            .collect();
-        rows.push(shape::TableRowJson { chunk, row });
+
+    let mut table;
+    if let Some(column) = call.query.get("sort") {
+        let chunks = connection.chunks(job.job)?;
+        table = connection.result_table(&job, chunks)?;
+        table.sort(column, call.flag("descending")?)?;
+        table.rows.drain(..offset.min(table.rows.len()));
+        table.rows.truncate(count);
+    } else {
+        let chunks = chunks_at(connection, &job, offset, count)?;
+        table = connection.result_table(&job, chunks)?;
     }
-    let next = rows
-        .last()
-        .filter(|_| end < total)
-        .map(|last| last.chunk.to_string());
-    call.page(rows, next)
+
+    let mut chunks = Vec::new();
+    if call.flag("details")? {
+        chunks.extend(table.rows.iter().map(|row| row.chunk.clone()));
+    }
+    reply::json(shape::ResultTableJson {
+        columns: shape::result_columns(&table),
+        rows: table
+            .rows
+            .iter()
+            .map(|row| shape::result_row(&table, row))
+            .collect(),
+        chunks: rows(connection, &job, &chunks)?,
+        unreadable: table.unreadable.iter().map(|(chunk, _)| *chunk).collect(),
+        lacks_fields: table.lacks_fields,
+    })
+}
+
+/// Up to `count` chunks from index `first` on. The masters answer with pages of limited size.
+fn chunks_at(
+    connection: &mut Connection,
+    job: &JobRecord,
+    first: usize,
+    count: usize,
+) -> Result<Vec<ChunkRecord>, Problem> {
+    let end = (job.counts.total() as usize).min(first.saturating_add(count));
+    let mut chunks = Vec::new();
+    while first + chunks.len() < end {
+        let next = first + chunks.len();
+        let page = connection.chunks_from(job.job, next as u32, (end - next) as u32)?;
+        if page.is_empty() {
+            break;
+        }
+        chunks.extend(page);
+    }
+    Ok(chunks)
 }
 
 pub fn chunks(connection: &mut Connection, call: &Call) -> ApiResult {

@@ -2,7 +2,7 @@
 //!
 //! It translates HTTP requests into requests to the masters and storage nodes, as a client of the
 //! cluster. It keeps no essential state, so a cluster can have any number of gateways, and each can
-//! be killed at any time.
+//! be killed at any time. `zg ui` runs the same server for one person: see `personal`.
 //!
 //! `route` lists all calls of the API. The server, the OpenAPI document and the tests are derived
 //! from that list.
@@ -23,6 +23,7 @@ mod mesos;
 mod metrics;
 mod openapi;
 mod page;
+mod personal;
 mod pool;
 mod problem;
 mod proxy;
@@ -36,6 +37,7 @@ mod token;
 mod uploads;
 
 pub use config::{Config, Error};
+pub use personal::PersonalGateway;
 pub use server::run;
 
 /// Runs `zg-gateway` or `zg gateway` with the arguments that follow the name.

@@ -96,10 +96,6 @@ impl Pool {
         }
     }
 
-    pub fn cluster(&self) -> &Cluster {
-        &self.cluster
-    }
-
     /// Runs a query that may take long, on a connection of its own.
     pub async fn transfer<T: Send + 'static>(
         &self,

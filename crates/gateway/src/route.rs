@@ -6,7 +6,7 @@ use client::request::{GraphRequest, JobRequest};
 use client::shape::{
     AccountShareJson, CallerJson, CanceledJobJson, ChunkJson, ClusterStatusJson, DeletedFileJson,
     DrainedNodeJson, ExplanationJson, FileRecordJson, JobInputJson, JobJson, NodeJson,
-    PartialUploadJson, StoredFileJson, SubmittedJobJson, TableRowJson,
+    PartialUploadJson, ResultTableJson, StoredFileJson, SubmittedJobJson,
 };
 use wire::Scope;
 
@@ -114,6 +114,7 @@ static JOBS: &[Route] = &[
         .parameters(&[
             optional("all", Flag, "Include jobs that have ended"),
             optional("last", Flag, "List all jobs, the newest first"),
+            optional("mine", Flag, "Only the jobs of the caller's account"),
             AFTER,
             LIMIT,
         ])
@@ -140,6 +141,15 @@ static JOBS: &[Route] = &[
     post("resubmit_job", "/api/v1/jobs/{id}/resubmit", "Submit a job again as a new job", jobs::resubmit)
         .parameters(&[JOB_ID, STATE, JOB_KEY])
         .creates(derived::<SubmittedJobJson>()),
+    post(
+        "submit_changed_job",
+        "/api/v1/jobs/{id}/changed",
+        "Submit the request of a job with changes. The body is a JSON merge patch: it has only the fields that differ, and null removes one",
+        jobs::submit_changed,
+    )
+    .parameters(&[JOB_ID, JOB_KEY])
+    .body(BodyKind::Json(derived::<JobRequest>()))
+    .creates(derived::<SubmittedJobJson>()),
     post("cancel_job", "/api/v1/jobs/{id}/cancel", "Cancel the chunks of a job that have not ended", jobs::cancel)
         .parameters(&[JOB_ID, optional("chunks", Text, "Only these chunks, such as 3 or 1,5-9")])
         .returns(derived::<CanceledJobJson>()),
@@ -156,13 +166,20 @@ static JOBS: &[Route] = &[
         .returns(derived::<Vec<ChunkJson>>())
         .reads_storage(),
     get(
-        "list_job_rows",
-        "/api/v1/jobs/{id}/rows",
-        "List the parameters of each chunk; empty if the job has no table, or is only shared with the caller",
-        jobs::table_rows,
+        "get_job_table",
+        "/api/v1/jobs/{id}/table",
+        "Get the table of a job's results, as zg table prints it. It has no parameters if the job is only shared with the caller",
+        jobs::table,
     )
-    .parameters(&[JOB_ID, AFTER, LIMIT])
-    .returns(derived::<Vec<TableRowJson>>())
+    .parameters(&[
+        JOB_ID,
+        optional("sort", Text, "Column by which all rows are sorted. Missing values and NaN come last"),
+        optional("descending", Flag, "Sort the largest number first"),
+        optional("offset", NUMBER, "Number of rows to skip"),
+        optional("count", NUMBER, "Number of rows. Default: all. Without sort, only their fields are columns"),
+        optional("details", Flag, "Also return the chunk of each row"),
+    ])
+    .returns(derived::<ResultTableJson>())
     .reads_storage(),
     get("get_chunk", "/api/v1/jobs/{id}/chunks/{n}", "Get a chunk with its result", jobs::chunk)
         .parameters(&[JOB_ID, CHUNK_NUMBER])

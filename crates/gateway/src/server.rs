@@ -2,6 +2,7 @@
 //! their routes.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,10 +28,12 @@ use crate::config::{Config, Error};
 use crate::field::{FieldType, JsonBody, ObjectType};
 use crate::images::Importer;
 use crate::listener::{LimitedAddress, LimitedListener};
+use crate::personal::Person;
 use crate::pool::{Pool, TokenPools};
 use crate::problem::Problem;
 use crate::proxy::Proxy;
 use crate::reply::{self, ApiResult};
+use crate::token::TokenOwner;
 use crate::uploads::{self, UploadDir};
 use crate::{body, events, openapi, page, route, signer};
 
@@ -53,17 +56,57 @@ const HEADERS: [(&str, &str); 5] = [
     ("x-accel-buffering", "no"),
 ];
 
-/// Time between attempts to record the address of this gateway, and between checks that a master
-/// leads.
-const ANNOUNCE_PAUSE: Duration = Duration::from_secs(5);
+/// Time between checks that a master leads.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-struct Gateway {
-    /// For the gateway's own requests.
+pub(crate) struct Gateway {
+    /// For the gateway's own requests, and for all requests of a personal one.
     pool: Pool,
     tokens: TokenPools,
     access: AccessControl,
     uploads: UploadDir,
     proxy: Option<Proxy>,
+    /// `None` for a shared gateway.
+    person: Option<Person>,
+}
+
+impl Gateway {
+    pub(crate) fn new(config: &Config, cluster: Cluster, person: Option<Person>) -> Self {
+        Self {
+            access: AccessControl::new(config, signer::secret(&cluster)),
+            tokens: TokenPools::new(cluster.clone()),
+            pool: Pool::open(cluster),
+            uploads: UploadDir::new(config.upload_dir(), config.upload_size_max),
+            proxy: config.proxy.clone(),
+            person,
+        }
+    }
+
+    /// Whom a request acts for, if it may do what needs `scope`.
+    async fn caller(
+        &self,
+        headers: &HeaderMap,
+        scope: Scope,
+        is_read: bool,
+    ) -> Result<TokenOwner, Problem> {
+        match &self.person {
+            // `guard` has admitted the request, and the masters check her rights.
+            Some(person) => Ok(person.caller),
+            None => {
+                self.access
+                    .check_token(&self.pool, headers, scope, is_read)
+                    .await
+            }
+        }
+    }
+
+    /// The connections that act for a caller.
+    fn pool_of(&self, caller: &TokenOwner) -> Pool {
+        match self.person {
+            Some(_) => self.pool.clone(),
+            None => self.tokens.of(caller),
+        }
+    }
 }
 
 /// Serves requests until SIGTERM or SIGINT.
@@ -79,11 +122,14 @@ pub fn run(config: &Config) -> Result<(), Error> {
     )]
     let _ = rustls::crypto::ring::default_provider().install_default();
 
+    runtime()?.block_on(serve(config, cluster))
+}
+
+pub(crate) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
-        .build()?
-        .block_on(serve(config, cluster))
+        .build()
 }
 
 fn check_proxy(proxy: &Proxy) -> Result<(), String> {
@@ -94,24 +140,23 @@ fn check_proxy(proxy: &Proxy) -> Result<(), String> {
 }
 
 async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
-    let pool = Pool::open(cluster.clone());
-    Importer::start(
-        config,
-        pool.cluster().clone(),
-        tokio::runtime::Handle::current(),
-    );
+    Importer::start(config, cluster.clone(), tokio::runtime::Handle::current());
+    let gateway = Arc::new(Gateway::new(config, cluster.clone(), None));
+    let handle = stop_on_signals()?;
 
-    let uploads = UploadDir::new(config.upload_dir(), config.upload_size_max);
-    let secret = signer::secret(pool.cluster());
-    let gateway = Gateway {
-        tokens: TokenPools::new(pool.cluster().clone()),
-        access: AccessControl::new(config, secret),
-        pool,
-        uploads,
-        proxy: config.proxy.clone(),
-    };
-    let app = app(Arc::new(gateway)).into_make_service_with_connect_info::<LimitedAddress>();
+    let listener = LimitedListener::bind(config.listen)
+        .await
+        .map_err(|error| format!("{}: {error}", config.listen))?;
+    std::thread::spawn(move || log_losses_of_leader(cluster));
 
+    let tls = config.certificate.as_deref().zip(config.key.as_deref());
+    let scheme = if tls.is_some() { "https" } else { "http" };
+    println!("ready: {scheme}://{}", listener.address()?);
+    serve_http(gateway, listener, handle, tls).await
+}
+
+/// Returns a handle whose server stops at SIGTERM or SIGINT.
+pub(crate) fn stop_on_signals() -> std::io::Result<Handle<LimitedAddress>> {
     let handle = Handle::new();
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -120,24 +165,17 @@ async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
         tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
         stopping.graceful_shutdown(Some(GRACE));
     });
+    Ok(handle)
+}
 
-    let listener = LimitedListener::bind(config.listen)
-        .await
-        .map_err(|error| format!("{}: {error}", config.listen))?;
-    let address = listener.address()?;
-
-    let watched = cluster.clone();
-    std::thread::spawn(move || log_losses_of_leader(watched));
-    if let Some(url) = config.url(address) {
-        std::thread::spawn(move || announce(&cluster, &url));
-    }
-
-    let scheme = if config.certificate.is_some() {
-        "https"
-    } else {
-        "http"
-    };
-    println!("ready: {scheme}://{address}");
+/// `tls` has the files of the certificate and of its key.
+pub(crate) async fn serve_http(
+    gateway: Arc<Gateway>,
+    listener: LimitedListener,
+    handle: Handle<LimitedAddress>,
+    tls: Option<(&Path, &Path)>,
+) -> Result<(), Error> {
+    let app = app(gateway).into_make_service_with_connect_info::<LimitedAddress>();
 
     // The limit for the head starts only with its first bytes, so a silent client needs another.
     let mut server = Server::<LimitedAddress>::from_listener(listener)
@@ -148,8 +186,8 @@ async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
         .http1()
         .timer(hyper_util::rt::TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT);
-    match (&config.certificate, &config.key) {
-        (Some(certificate), Some(key)) => {
+    match tls {
+        Some((certificate, key)) => {
             let tls = RustlsConfig::from_pem_file(certificate, key).await?;
             // HTTP/2 is disabled: the time limit above only exists for HTTP/1.
             let mut http1_only = (*tls.get_inner()).clone();
@@ -157,19 +195,9 @@ async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
             tls.reload_from_config(Arc::new(http1_only));
             server.acceptor(RustlsAcceptor::new(tls)).serve(app).await?;
         }
-        _ => server.serve(app).await?,
+        None => server.serve(app).await?,
     }
     Ok(())
-}
-
-/// Records the address of this gateway with the masters, so that `zg token show` can name it.
-fn announce(cluster: &Cluster, url: &str) {
-    while let Err(error) =
-        Connection::open(cluster.clone()).and_then(|mut connection| connection.add_gateway(url))
-    {
-        tracing::debug!(%error, "cannot record the address of this gateway");
-        std::thread::sleep(ANNOUNCE_PAUSE);
-    }
 }
 
 /// Logs once when no master leads. Requests show that only to their senders.
@@ -179,7 +207,7 @@ fn log_losses_of_leader(cluster: Cluster) {
     };
     let mut was_lost = false;
     loop {
-        std::thread::sleep(ANNOUNCE_PAUSE);
+        std::thread::sleep(LEADER_CHECK_INTERVAL);
         let is_lost = connection.own_account().is_err();
         match (std::mem::replace(&mut was_lost, is_lost), is_lost) {
             (false, true) => {
@@ -191,7 +219,7 @@ fn log_losses_of_leader(cluster: Cluster) {
     }
 }
 
-fn app(gateway: Arc<Gateway>) -> Router {
+pub(crate) fn app(gateway: Arc<Gateway>) -> Router {
     let mut paths: BTreeMap<&str, Vec<&'static Route>> = BTreeMap::new();
     for route in route::all() {
         paths.entry(route.path).or_default().push(route);
@@ -202,14 +230,15 @@ fn app(gateway: Arc<Gateway>) -> Router {
         router = router.route(path, methods_of(routes));
     }
 
+    if gateway.person.is_none() {
+        let session = axum::routing::post(begin_session).delete(end_session);
+        router = router.route("/session", session);
+    }
+
     let router = router
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .route("/openapi.json", get(describe))
-        .route(
-            "/session",
-            axum::routing::post(begin_session).delete(end_session),
-        )
         .merge(page::routes())
         .fallback(not_found)
         .with_state(gateway.clone());
@@ -266,6 +295,11 @@ async fn not_found(uri: Uri) -> Problem {
 /// Checks the origin of each request, handles the prefix of a proxy, and sets the headers of each
 /// response.
 async fn guard(State(gateway): State<Arc<Gateway>>, mut request: Request, next: Next) -> Response {
+    // This comes first, because a redirect would contain the token.
+    if let Some(Err(problem)) = gateway.person.as_ref().map(|it| it.admit(&request)) {
+        return problem.into_response();
+    }
+
     let is_bare_prefix = gateway
         .proxy
         .as_ref()
@@ -314,10 +348,7 @@ async fn ready(State(gateway): State<Arc<Gateway>>) -> Result<&'static str, Prob
 }
 
 async fn describe(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) -> ApiResult {
-    gateway
-        .access
-        .check_token(&gateway.pool, &headers, Scope::Read, true)
-        .await?;
+    gateway.caller(&headers, Scope::Read, true).await?;
     let server = gateway
         .proxy
         .as_ref()
@@ -355,12 +386,7 @@ fn while_allowed(gateway: &Arc<Gateway>, headers: HeaderMap, response: Response)
     let checks = IntervalStream::new(tokio::time::interval(TOKEN_INTERVAL)).then(move |_| {
         let gateway = gateway.clone();
         let headers = headers.clone();
-        async move {
-            gateway
-                .access
-                .check_token(&gateway.pool, &headers, Scope::Read, true)
-                .await
-        }
+        async move { gateway.caller(&headers, Scope::Read, true).await }
     });
 
     // Other errors, such as a missing leader, do not mean that the token is invalid.
@@ -394,10 +420,7 @@ async fn answer(
 ) -> ApiResult {
     let (head, body) = request.into_parts();
     let is_read = route.method == Method::GET;
-    let caller = gateway
-        .access
-        .check_token(&gateway.pool, &head.headers, route.scope, is_read)
-        .await?;
+    let caller = gateway.caller(&head.headers, route.scope, is_read).await?;
     if let Some(ConnectInfo(peer)) = head.extensions.get::<ConnectInfo<LimitedAddress>>() {
         peer.identify(caller.account);
     }
@@ -430,12 +453,19 @@ async fn answer(
     }
 
     receive_body(gateway, &mut call, body).await?;
-    run_handler(gateway, route, call).await
+    let response = run_handler(gateway, route, call).await?;
+
+    let is_submitted =
+        response.status() == StatusCode::CREATED && !route.path.starts_with("/api/v1/files");
+    if let Some(person) = gateway.person.as_ref().filter(|_| is_submitted) {
+        (person.on_submitted)();
+    }
+    Ok(response)
 }
 
 /// Runs the handler of a route on a connection that acts for the caller.
 async fn run_handler(gateway: &Arc<Gateway>, route: &'static Route, call: Call) -> ApiResult {
-    let pool = gateway.tokens.of(&call.caller);
+    let pool = gateway.pool_of(&call.caller);
     match route.handler {
         // Storing a large file takes long, so it gets its own connection.
         Handler::Masters(handler) if call.file.is_some() => {
@@ -522,7 +552,7 @@ async fn receive_body(gateway: &Gateway, call: &mut Call, body: Body) -> Result<
                 .cloned()
                 .or_else(|| call.idempotency_key());
             let name = key.map(|key| uploads::name(call.caller.account, &key));
-            let masters = gateway.tokens.of(&call.caller).masters;
+            let masters = gateway.pool_of(&call.caller).masters;
             let stored_max = masters
                 .query(|connection| Ok(connection.own_stored_max()?))
                 .await?;

@@ -1,12 +1,15 @@
-//! Signs commands for tasks with the gateway's own account.
+//! Signs commands for tasks with the gateway's own account. A personal gateway has none, and signs
+//! with that of its person.
 
 use std::sync::Mutex;
 
 use client::key::{self, Secret};
+use client::usage::name_in_ledger;
 use client::{Cluster, Connection};
+use ledger::action::text::hex;
 use ledger::{GATEWAY_ACCOUNT, Kind, Name, action};
 use serde_json::Value;
-use wire::ErrorCode;
+use wire::{ErrorCode, Role};
 
 use crate::problem::Problem;
 
@@ -36,15 +39,37 @@ pub struct Signer {
 
 impl Signer {
     pub fn of(connection: &mut Connection) -> Result<Self, Problem> {
-        let account: Name = GATEWAY_ACCOUNT.parse()?;
-        let secret = key::load(&connection.cluster().dir, account).map_err(|error| {
-            tracing::error!("cannot load the key of the gateway's account: {error}");
+        let dir = connection.cluster().dir.clone();
+        let account: Name = match connection.cluster().certificate.role() {
+            Some(Role::Client) if !key::path_of(&dir, GATEWAY_ACCOUNT.parse()?).exists() => {
+                name_in_ledger(connection.own_account()?)
+            }
+            Some(_) | None => GATEWAY_ACCOUNT.parse()?,
+        };
+
+        let secret = key::load(&dir, account).map_err(|error| {
+            tracing::error!("cannot load the key of the account {account}: {error}");
             Problem::new(
                 ErrorCode::TasksUnavailable,
                 "tasks are unavailable: this gateway has no account",
             )
         })?;
         Ok(Self { account, secret })
+    }
+
+    /// The nonce of the last command that was signed with this key.
+    fn last_nonce(&self, connection: &mut Connection) -> Result<u64, Problem> {
+        let info = connection.view(&format!("accounts/{}", self.account))?.body;
+        let own = hex(&action::public_key(&self.secret));
+        let mut keys = info["keys"].as_array().into_iter().flatten();
+        let key = keys
+            .find(|key| key["pubkey"] == own.as_str())
+            .unwrap_or(&info);
+        Ok(key["last_nonce"]
+            .to_string()
+            .trim_matches('"')
+            .parse()
+            .unwrap_or(0))
     }
 
     /// Executes an action on the ledger and returns its result.
@@ -59,11 +84,7 @@ impl Signer {
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
         for _ in 0..TRIES_MAX {
-            let last = connection
-                .view(&format!("accounts/{GATEWAY_ACCOUNT}"))?
-                .body["last_nonce"]
-                .clone();
-            let last: u64 = last.to_string().trim_matches('"').parse().unwrap_or(0);
+            let last = self.last_nonce(connection)?;
             let reply = connection
                 .sign(self.account, &self.secret, kind, &body, last)
                 .map_err(Problem::of_change)?;

@@ -1,37 +1,28 @@
 //! A server: a master, a load balancer, a storage node and a gateway under one supervisor.
 //!
-//! The directory of a server has one subdirectory for each role. That of the first server is also
-//! the operator's cluster directory. All roles run the build that the master runs, which differs
-//! from the installed one until an upgrade.
+//! All roles run the build that the master runs, which differs from the installed one until an
+//! upgrade.
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use client::escape::quoted;
 use client::report::Failure;
 use client::{Cluster, Connection};
 use master::shell::programs::{self, KeptProgram};
-use node::directory::{ProcessDir, default_dir};
+use node::Clock;
+use node::directory::default_dir;
 use node::program::EXIT_CODE_REMOVED;
-use node::settings::Server;
-use node::{Announcer, Clock, Invitation};
 use terminal::context::CommandResult;
 use terminal::output::print;
 use wire::{BuildName, ErrorCode, NodeId, Role};
 
-use crate::layout::{self, BoundEndpoints, LOOPBACK};
+use crate::layout;
 use crate::ready::{PROBE_INTERVAL, PROBE_TIMEOUT, READY_TIMEOUT, can_run};
+use crate::server_dir::ServerDir;
 use crate::supervisor::{Processes, Signals, Supervised};
 use crate::unit::SystemdUnit;
-
-/// The master is first, because the others get its local address when they join.
-pub const SERVER_ROLES: [Role; 4] = [
-    Role::Master,
-    Role::LoadBalancer,
-    Role::Storage,
-    Role::Gateway,
-];
 
 /// Pause between two checks of a server that is not ready after `READY_TIMEOUT`.
 const LATE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,8 +39,7 @@ pub type CheckSettings = fn(Role, &Path) -> Result<(), String>;
 
 /// A server that is about to be started.
 pub struct ServerStart {
-    /// An absolute path.
-    pub dir: PathBuf,
+    pub dir: ServerDir,
     service: Option<SystemdUnit>,
     check_settings: CheckSettings,
     signals: Signals,
@@ -68,68 +58,18 @@ impl ServerStart {
             .transpose()?;
         // This must happen before any thread starts, because threads inherit the signal mask.
         Ok(Self {
-            dir,
+            dir: ServerDir(dir),
             service,
             check_settings,
             signals: Signals::take(false)?,
         })
     }
 
-    pub fn dir_of(&self, role: Role) -> ProcessDir {
-        ProcessDir(self.dir.join(role.word()))
-    }
-
-    /// True if the directory is that of a server which has joined a cluster. Unlike an interrupted
-    /// founding, it has no files of an operator.
-    pub fn has_joined(&self) -> bool {
-        !self.dir.join("keys").exists() && self.roles().next().is_some()
-    }
-
-    /// The roles that have a directory. That of a removed process may have been deleted.
-    fn roles(&self) -> impl Iterator<Item = Role> {
-        SERVER_ROLES
-            .into_iter()
-            .filter(|role| self.dir_of(*role).is_complete())
-    }
-
-    /// Refuses to complete this server with the invitation of another cluster.
-    pub fn check_cluster(&self, invitation: &Invitation) -> Result<(), Failure> {
-        let Some(local) = self.local_master()? else {
-            return Ok(());
-        };
-        let settings = self.dir_of(Role::Master).settings();
-        let text =
-            std::fs::read_to_string(&settings).map_err(|error| Failure::io(&settings, &error))?;
-        let is_known =
-            |master: &Server| master.key == local.key || text.contains(&wire::z85(&master.key.0));
-        if invitation.masters.iter().any(is_known) {
-            return Ok(());
-        }
-        let message = format!(
-            "{} has part of a server of another cluster",
-            quoted(&self.dir)
-        );
-        Err(Failure::usage(message).hint("Use that cluster's invitation, or another --dir"))
-    }
-
-    pub fn local_master(&self) -> Result<Option<Server>, Failure> {
-        let dir = self.dir_of(Role::Master);
-        if !dir.is_complete() {
-            return Ok(None);
-        }
-        let endpoint =
-            Announcer::new(Some(LOOPBACK), []).endpoint(None, &BoundEndpoints::of(&dir)?.bind);
-        Ok(Some(Server {
-            endpoint,
-            key: dir.certificate(Role::Master, "")?.public,
-        }))
-    }
-
     /// Runs the server, or installs its unit. A new server fails if one of its processes cannot
     /// start; later, the others keep running.
     pub fn start(self, address: Option<&str>, is_new: bool) -> CommandResult {
-        if self.roles().next().is_none() {
-            let message = format!("{} has no server", quoted(&self.dir));
+        if self.dir.roles().next().is_none() {
+            let message = format!("{} has no server", quoted(&self.dir.0));
             return Err(Failure::usage(message)
                 .hint("Create one with zg server init or zg join, or use --dir"));
         }
@@ -138,32 +78,27 @@ impl ServerStart {
         let _lock: Option<File> = self
             .service
             .is_none()
-            .then(|| layout::lock(&self.dir))
+            .then(|| layout::lock(&self.dir.0))
             .transpose()?;
-        for role in self.roles().filter(|role| *role != Role::Gateway) {
-            address
-                .map(|address| self.dir_of(role).set_address(address))
-                .transpose()?;
+        if address.is_some() {
+            self.dir.set_address(address)?;
         }
 
         let Some(service) = &self.service else {
             let plan = |role: Role| Supervised {
                 name: role.word().into(),
                 role,
-                dir: self.dir_of(role),
+                dir: self.dir.of(role),
                 log: None,
+                server_keys: self.dir.keys_beside_master(),
             };
-            let mut processes = Processes::new("zg server", self.roles().map(plan));
+            let mut processes = Processes::new("zg server", self.dir.roles().map(plan));
             let result = self.supervise(&mut processes, is_new);
             processes.stop(&self.signals);
             return result;
         };
 
-        service.install(&[
-            "server".into(),
-            "run".into(),
-            format!("--dir={}", self.dir.display()),
-        ])?;
+        service.install(&run_arguments(&self.dir))?;
 
         let mut connection = self.connect()?;
         service.wait_until_up(
@@ -175,15 +110,16 @@ impl ServerStart {
     }
 
     fn supervise(&self, processes: &mut Processes, is_new: bool) -> CommandResult {
-        let master = master::Config::load(&self.dir_of(Role::Master).settings())
+        let master = master::Config::load(&self.dir.of(Role::Master).settings())
             .ok()
             .map(|config| config.dir);
         let mut build = programs::own_build().clone();
         self.follow_master(master.as_deref(), &mut build, processes);
         if build != *programs::own_build() {
             // The kept program only warns, so a mistake would otherwise stop a role at the switch.
-            let check = |role: Role| (self.check_settings)(role, &self.dir_of(role).settings());
-            self.roles()
+            let check = |role: Role| (self.check_settings)(role, &self.dir.of(role).settings());
+            self.dir
+                .roles()
                 .try_for_each(check)
                 .map_err(|why| Failure::new(ErrorCode::ClusterInvalid, why))?;
         }
@@ -227,6 +163,7 @@ impl ServerStart {
             self.follow_master(master.as_deref(), &mut build, processes);
             processes.restart_ended(is_new && !is_ready)?;
             let mut nodes = self
+                .dir
                 .roles()
                 .filter(|role| *role != Role::Gateway)
                 .peekable();
@@ -270,7 +207,7 @@ impl ServerStart {
 
     /// A connection with the gateway's key, which every server has, unless its gateway was deleted.
     fn connect(&self) -> Result<Option<Connection>, Failure> {
-        let Ok(cluster) = Cluster::load(&self.dir_of(Role::Gateway).0) else {
+        let Ok(cluster) = Cluster::load(&self.dir.of(Role::Gateway).0) else {
             return Ok(None);
         };
         let mut connection = Connection::open(cluster)?;
@@ -284,19 +221,22 @@ impl ServerStart {
         is_expected: impl Fn(Role) -> bool,
     ) -> bool {
         let roles = self
+            .dir
             .roles()
             .filter(|role| *role != Role::Gateway && is_expected(*role));
         let nodes: Vec<NodeId> = roles
-            .filter_map(|role| self.dir_of(role).certificate(role, "").ok()?.node())
+            .filter_map(|role| self.dir.of(role).certificate(role, "").ok()?.node())
             .collect();
         connection.is_none_or(|connection| can_run(connection, &nodes).unwrap_or(false))
     }
 
     fn ready_line(&self) -> String {
-        let gateway = BoundEndpoints::of(&self.dir_of(Role::Gateway));
-        let page = gateway.map_or(String::new(), |gateway| {
-            format!("; its gateway listens on {}", gateway.bind)
-        });
-        format!("ready: the server in {} is up{page}", quoted(&self.dir))
+        format!("ready: the server in {} is up", quoted(&self.dir.0))
     }
+}
+
+/// The arguments with which `zg` runs a server that exists.
+pub fn run_arguments(dir: &ServerDir) -> Vec<String> {
+    let dir = format!("--dir={}", dir.0.display());
+    vec!["server".into(), "run".into(), dir]
 }

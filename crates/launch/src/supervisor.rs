@@ -16,12 +16,12 @@ use client::report::Failure;
 use master::shell::programs::KeptProgram;
 use node::Clock;
 use node::directory::ProcessDir;
-use node::program::EXIT_CODE_REMOVED;
+use node::program::{EXIT_CODE_REMOVED, SERVER_KEYS_VARIABLE};
 use rustix::process::{
     Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal,
 };
 use tracing::Level;
-use wire::{ErrorCode, Instant, Role};
+use wire::{ClientKey, ErrorCode, Instant, Role};
 
 pub use signals::Signals;
 
@@ -52,6 +52,8 @@ pub struct Supervised {
     pub dir: ProcessDir,
     /// `None` = it writes to the standard error of the supervisor.
     pub log: Option<PathBuf>,
+    /// See `NodeRecord::server_keys`. Only a master uses them.
+    pub server_keys: Vec<ClientKey>,
 }
 
 /// All processes of a supervisor.
@@ -243,6 +245,8 @@ impl NodeProcess {
         }
         // The variable may name the masters of another cluster.
         command.env_remove(node::settings::MASTERS_VARIABLE);
+        let keys = self.plan.server_keys.iter().map(|key| wire::z85(&key.0));
+        command.env(SERVER_KEYS_VARIABLE, Vec::from_iter(keys).join(","));
 
         let parent = getpid();
         // SAFETY: between fork and exec, the closure makes only async-signal-safe calls and

@@ -123,13 +123,67 @@ impl SystemdUnit {
 
         if self.is_user {
             self.remove_predecessor()?;
-            enable_lingering();
+            if let Err(why) = enable_lingering() {
+                eprint(&format!(
+                    "warning: the unit stops when you log out, because lingering is refused: {why}\n  \
+                     Ask an administrator to run: loginctl enable-linger {}\n",
+                    rustix::process::geteuid().as_raw()
+                ));
+            }
         }
 
         self.systemctl(&["daemon-reload"])?;
         self.systemctl(&["enable", &name])?;
         self.systemctl(&["restart", &name])?;
         Ok(())
+    }
+
+    /// Makes sure that the unit would keep running after a logout. Returns false if that is refused.
+    pub(crate) fn outlive_logout(&self) -> bool {
+        !self.is_user || enable_lingering().is_ok()
+    }
+
+    pub(crate) fn is_installed(&self) -> bool {
+        self.is_own(&self.path_of(&self.name())) == Some(true)
+    }
+
+    /// Stops an installed unit, also for the next boot.
+    pub(crate) fn disable(&self) -> Result<(), Failure> {
+        self.systemctl(&["disable", "--now", &self.name()])
+            .map(drop)
+    }
+
+    /// Deletes a unit that is disabled.
+    pub(crate) fn remove(&self) -> Result<(), Failure> {
+        let path = self.path_of(&self.name());
+        fs::remove_file(&path).map_err(|error| Failure::unwritable(&path, &error))?;
+
+        if self.is_user {
+            // These fail unless the directories are empty.
+            let wants = self.units.join("default.target.wants");
+            for dir in wants.ancestors().take(4) {
+                let _ = fs::remove_dir(dir);
+            }
+        }
+
+        // This fails unless systemd still lists the unit as failed.
+        let _ = self.systemctl(&["reset-failed", &self.name()]);
+        self.systemctl(&["daemon-reload"]).map(drop)
+    }
+
+    /// The last lines of the unit's log.
+    pub(crate) fn last_lines(&self, count: usize) -> Vec<String> {
+        let mut journal = Command::new("journalctl");
+        journal.args([
+            self.journal_option(),
+            &self.name(),
+            "--output=cat",
+            "--quiet",
+        ]);
+        journal.arg(format!("--lines={count}"));
+
+        let text = output_of(&mut journal).unwrap_or_default();
+        text.lines().map(str::to_owned).collect()
     }
 
     /// Removes the user unit that 0.1.0 has written for the same directory, and keeps its overrides.
@@ -190,17 +244,9 @@ impl SystemdUnit {
     /// A failure of the installed unit, with the last lines of its log.
     fn failure(&self, what: &str) -> Failure {
         let name = self.name();
-        let mut journal = Command::new("journalctl");
-        journal.args([
-            self.journal_option(),
-            &name,
-            "--lines=10",
-            "--output=cat",
-            "--quiet",
-        ]);
 
         let mut hint = String::new();
-        for line in output_of(&mut journal).unwrap_or_default().lines() {
+        for line in self.last_lines(10) {
             hint += &format!("{}\n  ", printable(line.as_bytes()));
         }
         let user = if self.is_user { " --user" } else { "" };
@@ -225,7 +271,7 @@ impl SystemdUnit {
         self.property("NRestarts").parse().unwrap_or(0)
     }
 
-    fn log_hint(&self) -> String {
+    pub(crate) fn log_hint(&self) -> String {
         format!(
             "For its log: journalctl {} {}",
             self.journal_option(),
@@ -368,23 +414,18 @@ ReadWritePaths={dir}",
     }
 }
 
-/// Keeps the units of this user running after a logout, or warns that they will stop.
-fn enable_lingering() {
+/// Keeps the units of this user running after a logout.
+fn enable_lingering() -> Result<(), String> {
     let user = rustix::process::geteuid().as_raw().to_string();
     let mut show = Command::new("loginctl");
     show.args(["show-user", "--value", "--property=Linger", &user]);
     if output_of(&mut show).is_ok_and(|linger| linger == "yes") {
-        return;
+        return Ok(());
     }
 
     let mut enable = Command::new("loginctl");
     enable.args(["--no-ask-password", "enable-linger", &user]);
-    if let Err(why) = output_of(&mut enable) {
-        eprint(&format!(
-            "warning: the unit stops when you log out, because lingering is refused: {why}\n  \
-             Ask an administrator to run: loginctl enable-linger {user}\n"
-        ));
-    }
+    output_of(&mut enable).map(drop)
 }
 
 /// Runs a command. Returns its output, or its error in one line.

@@ -1,4 +1,7 @@
 //! Addresses of sockets, and how each kind is protected.
+//!
+//! An address to bind may have the host `*`, for all interfaces of both IP versions. An address to
+//! connect to may have several hosts, as in `tcp://10.0.0.1+[fd00::1]+head.example:7001`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -37,6 +40,10 @@ pub(crate) struct SocketAddress {
 }
 
 const PLAIN: &str = "plain://";
+/// The host that stands for all interfaces.
+pub(crate) const ANY_HOST: &str = "*";
+/// Separates the hosts of an address. Commas separate the entries of `ZG_MASTERS`.
+const HOST_SEPARATOR: &str = "+";
 
 impl SocketAddress {
     pub(crate) fn parse(text: &str) -> Result<SocketAddress, EndpointError> {
@@ -92,59 +99,86 @@ impl SocketAddress {
     }
 }
 
-/// A `tcp://` or `plain://` address, split around its host.
+/// A `tcp://` or `plain://` address, split around its hosts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct HostAddress<'a> {
+pub struct HostAddress<'a> {
     scheme: &'a str,
-    /// Without the brackets of an IPv6 address.
-    pub(crate) host: &'a str,
+    hosts: &'a str,
     /// The port, and the token if there is one.
     rest: &'a str,
 }
 
 impl<'a> HostAddress<'a> {
     /// `None` for a local socket, and for text that is not an address.
-    pub(crate) fn split(address: &'a str) -> Option<Self> {
-        let (scheme, host_and_rest) = address
+    pub fn split(address: &'a str) -> Option<Self> {
+        let (scheme, hosts_and_rest) = address
             .split_once("://")
             .filter(|(scheme, _)| *scheme != "ipc")?;
-        let (host, rest) = host_and_rest.rsplit_once(':')?;
+        let (hosts, rest) = hosts_and_rest.rsplit_once(':')?;
         Some(Self {
             scheme,
-            host: host.trim_matches(['[', ']']),
+            hosts,
             rest,
         })
     }
 
-    /// `None` if the host is a name.
-    pub(crate) fn ip(&self) -> Option<IpAddr> {
-        self.host.parse().ok()
+    /// The hosts, without the brackets of IPv6 addresses. There is at least one.
+    pub fn hosts(self) -> impl Iterator<Item = &'a str> {
+        let hosts = self.hosts.split(HOST_SEPARATOR);
+        hosts.map(|host| host.trim_matches(['[', ']']))
     }
 
-    /// The host, if it has to be resolved. libzmq refuses the other addresses without a numeric
-    /// host.
-    pub(crate) fn name(&self) -> Option<&'a str> {
-        let has_port = self
-            .rest
-            .split('/')
-            .next()
-            .is_some_and(|port| port.parse::<u16>().is_ok());
-        let is_name = self
-            .host
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
-        (has_port && is_name && !self.host.is_empty() && self.ip().is_none()).then_some(self.host)
+    /// The host that its node prefers.
+    pub fn first_host(self) -> &'a str {
+        self.hosts().next().unwrap_or_default()
+    }
+
+    pub fn port(self) -> Option<u16> {
+        self.rest.split('/').next()?.parse().ok()
+    }
+
+    /// The hosts that have to be resolved. libzmq refuses the other ones that are not numeric.
+    pub(crate) fn names(self) -> impl Iterator<Item = &'a str> {
+        self.hosts()
+            .filter(move |host| self.port().is_some() && is_host_name(host))
+    }
+
+    /// True if the address binds all interfaces.
+    pub fn is_on_all_interfaces(self) -> bool {
+        let ip = self.first_host().parse::<IpAddr>();
+        self.hosts == ANY_HOST || ip.is_ok_and(|ip| ip.is_unspecified())
     }
 
     /// The same address with another host.
-    pub(crate) fn with_host(&self, host: &str) -> String {
-        let Self { scheme, rest, .. } = self;
-        if host.contains(':') {
-            format!("{scheme}://[{host}]:{rest}")
-        } else {
-            format!("{scheme}://{host}:{rest}")
-        }
+    pub fn with_host(self, host: &str) -> String {
+        self.with_hosts(&[host])
     }
+
+    pub(crate) fn with_hosts(self, hosts: &[impl AsRef<str>]) -> String {
+        let hosts: Vec<String> = hosts.iter().map(|it| bracketed(it.as_ref())).collect();
+        let Self { scheme, rest, .. } = self;
+        format!("{scheme}://{}:{rest}", hosts.join(HOST_SEPARATOR))
+    }
+}
+
+/// A host as it is written before a port.
+pub fn bracketed(host: &str) -> String {
+    if host.contains(':') {
+        format!("[{host}]")
+    } else {
+        host.to_owned()
+    }
+}
+
+/// True for a name, as opposed to an IP address or other text.
+pub(crate) fn is_host_name(host: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    !host.is_empty() && host.bytes().all(is_allowed) && host.parse::<IpAddr>().is_err()
+}
+
+/// The same address with another host. That of a local socket is returned unchanged.
+pub fn with_host(address: &str, host: &str) -> String {
+    HostAddress::split(address).map_or_else(|| address.to_owned(), |it| it.with_host(host))
 }
 
 /// Appends the token to a `plain://` address. Other addresses are returned unchanged.
@@ -182,9 +216,10 @@ mod tests {
 
     #[test]
     fn only_host_names_are_resolved() {
-        let name = |address| HostAddress::split(address).and_then(|address| address.name());
+        let name = |address| HostAddress::split(address).and_then(|it| it.names().next());
         assert_eq!(name("tcp://m1.example:7001"), Some("m1.example"));
         assert_eq!(name("plain://s1:7202/ab"), Some("s1"));
+        assert_eq!(name("tcp://10.0.0.1+[fd00::1]+head:1"), Some("head"));
         for address in [
             "tcp://10.0.0.1:1",
             "tcp://[::1]:1",

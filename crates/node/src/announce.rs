@@ -1,14 +1,20 @@
-//! The address that a node announces to the cluster.
+//! The addresses that a node announces to the cluster.
 //!
 //! Addresses are hints, and keys are identity. A node announces its setting `address`, which may be
 //! a host name. Without one, it finds its address at each start, so it can come back at another
-//! one.
+//! one. A socket at `*` also announces the other addresses of the machine. Those at `0.0.0.0` were
+//! set up by 0.1.0, whose nodes and clients can read only one.
 
 use std::cell::OnceCell;
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
-use crate::address::HostAddress;
+use wire::limit::NAME_SIZE_MAX;
+
+use crate::address::{ANY_HOST, HostAddress, is_host_name};
 use crate::resolver::resolve;
+
+/// Each host costs a peer one attempt to connect.
+const HOSTS_MAX: usize = 8;
 
 /// Any address that only the default route leads to; from the range for documentation.
 const FAR_AWAY: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
@@ -32,28 +38,53 @@ impl<'a> Announcer<'a> {
 
     /// The endpoint to announce for a bound socket. The setting `endpoint` wins, if there is one.
     pub fn endpoint(&self, endpoint: Option<&str>, bound: &str) -> String {
-        match (endpoint, HostAddress::split(bound), self.address) {
-            (Some(endpoint), ..) => endpoint.to_owned(),
-            (None, Some(socket), Some(address)) => socket.with_host(address),
-            (None, Some(socket), None) if socket.ip().is_some_and(|ip| ip.is_unspecified()) => {
-                socket.with_host(
-                    self.found
-                        .get_or_init(|| own_address(&self.masters).to_string()),
-                )
-            }
-            (None, ..) => bound.to_owned(),
+        if let Some(endpoint) = endpoint {
+            return endpoint.to_owned();
+        }
+        let Some(socket) = HostAddress::split(bound) else {
+            return bound.to_owned();
+        };
+        if self.address.is_none() && !socket.is_on_all_interfaces() {
+            return bound.to_owned();
+        }
+
+        // Without encryption, a peer would send its token to whoever has an address in its network.
+        let has_key = bound.starts_with("tcp://");
+        if socket.first_host() == ANY_HOST && has_key && loopback_ip(self.host()).is_none() {
+            with_other_hosts(socket, self.host(), &interface_addresses())
+        } else {
+            socket.with_host(self.host())
         }
     }
+
+    /// The host at which most other machines reach this one.
+    pub fn host(&self) -> &str {
+        self.address.unwrap_or_else(|| {
+            self.found
+                .get_or_init(|| own_address(&self.masters).to_string())
+        })
+    }
+}
+
+/// The address of a socket at `first`, and at as many of the `others` as fit.
+fn with_other_hosts(socket: HostAddress<'_>, first: &str, others: &[IpAddr]) -> String {
+    let mut hosts = vec![first.to_owned()];
+    for other in others.iter().map(IpAddr::to_string) {
+        if hosts.contains(&other) || hosts.len() == HOSTS_MAX {
+            continue;
+        }
+        hosts.push(other);
+        if socket.with_hosts(&hosts).len() > NAME_SIZE_MAX {
+            hosts.pop();
+        }
+    }
+    socket.with_hosts(&hosts)
 }
 
 /// Checks the value of `--address`.
 pub fn parse_host(text: &str) -> Result<String, String> {
     let host = text.trim_matches(['[', ']']);
-    let is_name = !host.is_empty()
-        && host
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
-    let is_name = is_name
+    let is_name = is_host_name(host)
         && !host
             .bytes()
             .all(|byte| byte.is_ascii_digit() || byte == b'.');
@@ -68,36 +99,38 @@ pub fn parse_host(text: &str) -> Result<String, String> {
     }
 }
 
+/// The address of a host that only this machine can reach.
+pub(crate) fn loopback_ip(host: &str) -> Option<IpAddr> {
+    if host == "localhost" {
+        return Some(Ipv4Addr::LOCALHOST.into());
+    }
+    host.parse().ok().filter(IpAddr::is_loopback)
+}
+
 /// True if only this machine can reach the endpoint.
-pub(crate) fn is_loopback(endpoint: &str) -> bool {
-    let is_own = |address: HostAddress<'_>| {
-        address.host == "localhost" || address.ip().is_some_and(|ip| ip.is_loopback())
-    };
-    HostAddress::split(endpoint).is_none_or(is_own)
+pub fn is_loopback(endpoint: &str) -> bool {
+    HostAddress::split(endpoint).is_none_or(|it| it.hosts().all(|host| loopback_ip(host).is_some()))
 }
 
 /// The address from which this machine reaches a master, else that of its default route, else its
 /// first one.
 fn own_address(masters: &[&str]) -> IpAddr {
-    let masters = || {
-        masters
-            .iter()
-            .filter_map(|endpoint| HostAddress::split(endpoint))
-    };
+    let masters = || masters.iter().filter_map(|it| HostAddress::split(it));
+    let numeric = masters()
+        .flat_map(HostAddress::hosts)
+        .filter_map(|host| host.parse().ok());
     // Numeric addresses go first, because a name may take long to resolve.
     let named = masters()
-        .filter_map(|master| resolve(master.name()?).ok())
+        .flat_map(HostAddress::names)
+        .filter_map(|name| resolve(name).ok())
         .flatten();
-    let targets = masters()
-        .filter_map(|master| master.ip())
-        .chain(named)
-        .chain([FAR_AWAY]);
+    let targets = numeric.chain(named).chain([FAR_AWAY]);
 
     let found = targets
         .filter_map(source_towards)
         .find(|source| !source.is_loopback());
     found
-        .or_else(first_interface)
+        .or_else(|| interface_addresses().first().copied())
         .unwrap_or(Ipv4Addr::LOCALHOST.into())
 }
 
@@ -113,32 +146,50 @@ fn source_towards(target: IpAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// The first IPv4 address of this machine that is not a loopback address.
-fn first_interface() -> Option<IpAddr> {
+/// The addresses at which other machines may reach this one: those of IPv4 first, and among them
+/// those of interfaces with a link.
+fn interface_addresses() -> Vec<IpAddr> {
+    let mut found = Vec::new();
     let mut list = std::ptr::null_mut();
-    // SAFETY: the list is read only between the two calls. An address of the family `AF_INET` is a
-    // `sockaddr_in`.
+    // SAFETY: the list is read only between the two calls.
     unsafe {
         if libc::getifaddrs(&raw mut list) != 0 {
-            return None;
+            return Vec::new();
         }
-        let interfaces =
-            std::iter::successors(list.as_ref(), |interface| interface.ifa_next.as_ref());
-        let found = interfaces
-            .map(|interface| interface.ifa_addr)
-            .filter(|address| {
-                address
-                    .as_ref()
-                    .is_some_and(|address| i32::from(address.sa_family) == libc::AF_INET)
-            })
-            .map(|address| {
-                Ipv4Addr::from(u32::from_be(
-                    (*address.cast::<libc::sockaddr_in>()).sin_addr.s_addr,
-                ))
-            })
-            .find(|address| !address.is_loopback());
+        for interface in std::iter::successors(list.as_ref(), |it| it.ifa_next.as_ref()) {
+            let has_flag = |flag: libc::c_int| interface.ifa_flags & flag as libc::c_uint != 0;
+            if let Some(ip) = ip_of(interface.ifa_addr).filter(|_| has_flag(libc::IFF_UP)) {
+                found.push((ip, has_flag(libc::IFF_RUNNING)));
+            }
+        }
         libc::freeifaddrs(list);
-        found.map(IpAddr::V4)
+    }
+
+    found.retain(|(ip, _)| match ip {
+        IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
+        IpAddr::V6(ip) => !ip.is_loopback() && !ip.is_unicast_link_local(),
+    });
+    found.sort_by_key(|(ip, has_link)| (ip.is_ipv6(), !has_link));
+    found.into_iter().map(|(ip, _)| ip).collect()
+}
+
+/// # Safety
+///
+/// `address` must be null, or point to a socket address of the family that it names.
+unsafe fn ip_of(address: *const libc::sockaddr) -> Option<IpAddr> {
+    // SAFETY: see above.
+    unsafe {
+        match i32::from(address.as_ref()?.sa_family) {
+            libc::AF_INET => {
+                let address = address.cast::<libc::sockaddr_in>().read_unaligned();
+                Some(Ipv4Addr::from(u32::from_be(address.sin_addr.s_addr)).into())
+            }
+            libc::AF_INET6 => {
+                let address = address.cast::<libc::sockaddr_in6>().read_unaligned();
+                Some(Ipv6Addr::from(address.sin6_addr.s6_addr).into())
+            }
+            _ => None,
+        }
     }
 }
 
@@ -167,6 +218,34 @@ mod tests {
             !unnamed
                 .endpoint(None, "tcp://0.0.0.0:7001")
                 .contains("0.0.0.0:")
+        );
+    }
+
+    #[test]
+    fn other_addresses_follow_the_first_for_as_long_as_they_fit() {
+        let socket = HostAddress::split("tcp://*:7001").unwrap();
+        let others = ["10.0.0.1", "192.168.0.1", "fd00::1"].map(|ip| ip.parse().unwrap());
+        assert_eq!(
+            with_other_hosts(socket, "192.168.0.1", &others),
+            "tcp://192.168.0.1+10.0.0.1+[fd00::1]:7001"
+        );
+
+        let long = (0..20).map(|last| {
+            IpAddr::from([0xfd00, 0xaaaa, 0xbbbb, 0xcccc, 0xdddd, 0xeeee, 0xffff, last])
+        });
+        let announced = with_other_hosts(socket, "head", &long.collect::<Vec<_>>());
+        assert!(announced.len() <= NAME_SIZE_MAX && announced.ends_with("]:7001"));
+    }
+
+    #[test]
+    fn a_loopback_node_and_a_socket_without_a_key_announce_one_address() {
+        assert_eq!(
+            Announcer::new(Some("127.0.0.1"), []).endpoint(None, "tcp://*:7001"),
+            "tcp://127.0.0.1:7001"
+        );
+        assert_eq!(
+            Announcer::new(Some("s1"), []).endpoint(None, "plain://*:7202"),
+            "plain://s1:7202"
         );
     }
 

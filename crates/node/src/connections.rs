@@ -74,7 +74,7 @@ impl Connections {
         self.last_number += 1;
         let accepted = Accepted {
             peer,
-            holder: Holder::Stranger(peer.ip()),
+            holder: Holder::Stranger(peer.ip().to_canonical()),
             number: self.last_number,
             deadline,
         };

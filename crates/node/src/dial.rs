@@ -5,6 +5,11 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::thread;
 use std::time::Duration;
 
+use crate::address::{HostAddress, bracketed};
+use crate::channel::unbounded;
+use crate::ssh::Via;
+use crate::tunnel;
+
 /// Time limit of the lookup, and of each connection.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -30,7 +35,7 @@ impl fmt::Display for Dialed {
     }
 }
 
-/// The host and port of an endpoint, without its token. `None` if it does not use TCP.
+/// The hosts and port of an endpoint, without its token. `None` if it does not use TCP.
 pub fn host_and_port(endpoint: &str) -> Option<&str> {
     let rest = endpoint
         .strip_prefix("tcp://")
@@ -38,10 +43,47 @@ pub fn host_and_port(endpoint: &str) -> Option<&str> {
     rest.split('/').next()
 }
 
-/// Connects to `HOST:PORT`, and closes the connection at once.
-pub fn dial(address: &str) -> Dialed {
+/// Connects to all hosts of an endpoint, and closes the connections at once. If none answers, the
+/// result is that of the first. A local socket counts as open.
+pub fn dial(endpoint: &str, via: &Via) -> Dialed {
+    let Some(address) = HostAddress::split(endpoint) else {
+        return Dialed::Open;
+    };
+    let port = address.port().unwrap_or(0);
+
+    let (tx, rx) = unbounded();
+    for (position, host) in address.hosts().enumerate() {
+        let target = format!("{}:{port}", bracketed(host));
+        let via = via.clone();
+        let tx = tx.clone();
+        // If another host answers first, the thread is left behind.
+        let _ = thread::Builder::new().spawn(move || {
+            let dialed = if via.is_direct() {
+                dial_directly(&target)
+            } else {
+                tunnel::probe(&via, &target, TIMEOUT).map_or_else(Dialed::Closed, |()| Dialed::Open)
+            };
+            let _ = tx.send((position, dialed));
+        });
+    }
+    drop(tx);
+
+    let mut first = Dialed::Closed("cannot start a thread".into());
+    for (position, dialed) in rx {
+        if dialed == Dialed::Open {
+            return dialed;
+        }
+        if position == 0 {
+            first = dialed;
+        }
+    }
+    first
+}
+
+/// Connects to `HOST:PORT`.
+fn dial_directly(address: &str) -> Dialed {
     let name = address.to_owned();
-    let (tx, rx) = crate::channel::unbounded();
+    let (tx, rx) = unbounded();
     // A lookup cannot be interrupted, so its thread is left behind.
     let lookup = thread::Builder::new().spawn(move || drop(tx.send(name.to_socket_addrs())));
     if let Err(error) = lookup {

@@ -17,7 +17,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-use wire::{Hash, NodeId, Role};
+use wire::{ClientKey, Hash, NodeId, Role};
 
 use crate::certificate::Certificate;
 use crate::disk::{parent, replace_file};
@@ -136,25 +136,28 @@ impl ProcessDir {
         )
     }
 
-    /// Changes the setting `address`, and keeps all other lines.
-    pub fn set_address(&self, address: &str) -> Result<(), JoinError> {
+    /// Changes or removes the setting `address`, and keeps all other lines.
+    pub fn set_address(&self, address: Option<&str>) -> Result<(), JoinError> {
         let path = self.settings();
-        let text = fs::read_to_string(&path).map_err(|source| JoinError::Io { path, source })?;
-        let wanted = format!("address = \"{address}\"");
-        if text.lines().any(|line| line == wanted) {
+        let old = fs::read_to_string(&path).map_err(|source| JoinError::Io { path, source })?;
+
+        let wanted = address.map(|address| format!("address = \"{address}\""));
+        let (present, others): (Vec<&str>, Vec<&str>) = old
+            .lines()
+            .partition(|line| line.split('=').next().map(str::trim) == Some("address"));
+        if present.first().copied() == wanted.as_deref() {
             return Ok(());
         }
-        let others = text
-            .lines()
-            .filter(|line| line.split('=').next().map(str::trim) != Some("address"));
-        self.write(
-            SETTINGS,
-            &[&*wanted]
-                .into_iter()
-                .chain(others)
-                .map(|line| format!("{line}\n"))
-                .collect::<String>(),
-        )
+
+        let lines = wanted.as_deref().into_iter().chain(others);
+        let new: String = lines.map(|line| format!("{line}\n")).collect();
+        self.write(SETTINGS, &new)
+    }
+
+    /// The public key of the process of this role, if the directory has one.
+    pub fn public_key(&self, role: Role) -> Option<ClientKey> {
+        let own = Certificate::load(self.0.join(certificate_name(role))).ok()?;
+        Some(own.public)
     }
 }
 
@@ -235,7 +238,7 @@ mod tests {
         let dir = ProcessDir(folder.path().to_owned());
         dir.write(SETTINGS, "# mine\naddress='old'\n[timings]\n")
             .unwrap();
-        dir.set_address("new").unwrap();
+        dir.set_address(Some("new")).unwrap();
         assert_eq!(
             fs::read_to_string(dir.settings()).unwrap(),
             "address = \"new\"\n# mine\n[timings]\n"

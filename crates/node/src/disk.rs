@@ -13,9 +13,11 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use wire::health::DiskSpace;
 use wire::{Duration, Instant};
 
 use crate::Clock;
+use crate::channel::{Receiver, Sender, unbounded};
 
 /// Default for the free bytes that a master needs to accept new jobs and files.
 pub const MASTER_FREE_BYTES_MIN: u64 = 64 << 20;
@@ -69,28 +71,37 @@ pub fn total_bytes(path: &Path) -> u64 {
 const STALL_MIN: Duration = Duration::from_secs(10);
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Finds out whether a disk is stalled, by small writes on a thread of its own.
-pub struct StallProbe {
+/// Finds out whether a disk is stalled, by small writes on a thread of its own. That thread also
+/// measures the free space.
+pub struct DiskProbe {
     /// The `Instant` since which no write was quick; `u64::MAX` = the last one was.
     slow_since: Arc<AtomicU64>,
     was_stalled: bool,
+    spaces: Receiver<DiskSpace>,
 }
 
-impl StallProbe {
+impl DiskProbe {
     /// Writes to the file `PROBE` in `dir`, until the probe is dropped.
     pub fn start(dir: &Path) -> io::Result<Self> {
         let slow_since = Arc::new(AtomicU64::new(u64::MAX));
         let path = dir.join("PROBE");
         let shared = Arc::downgrade(&slow_since);
         let clock = Clock::new();
+        let (measured, spaces) = unbounded();
         std::thread::Builder::new()
             .name("disk-probe".into())
-            .spawn(move || probe(&path, &shared, clock))?;
+            .spawn(move || probe(&path, &shared, &measured, clock))?;
 
         Ok(Self {
             slow_since,
             was_stalled: false,
+            spaces,
         })
+    }
+
+    /// The newest measurement since the last call.
+    pub fn new_space(&self) -> Option<DiskSpace> {
+        self.spaces.try_iter().last()
     }
 
     /// Returns whether the disk is stalled, and logs it, if that has changed since the last call.
@@ -141,8 +152,15 @@ pub(crate) fn parent(path: &Path) -> &Path {
 
 /// Writes to `path` at intervals, and records since when writes are slow. Returns when `shared` has
 /// no owner left.
-fn probe(path: &Path, shared: &Weak<AtomicU64>, clock: Clock) {
+fn probe(path: &Path, shared: &Weak<AtomicU64>, measured: &Sender<DiskSpace>, clock: Clock) {
     while let Some(slow_since) = shared.upgrade() {
+        if let Ok(found) = rustix::fs::statvfs(parent(path)) {
+            let _ = measured.send(DiskSpace {
+                free: found.f_bavail.saturating_mul(found.f_frsize),
+                size: found.f_blocks.saturating_mul(found.f_frsize),
+            });
+        }
+
         let start = clock.now();
         slow_since.fetch_min(start.0, Ordering::Relaxed);
 

@@ -11,6 +11,7 @@ mod receive;
 mod send;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -22,8 +23,9 @@ use std::{fs, io};
 use wire::record::AdmittedKey;
 use wire::{BootNonce, ClientKey, Instant, MasterAddress, NodeId, PeerId, Role};
 
-use crate::address::{Protection, SocketAddress, TokenCheck};
+use crate::address::{ANY_HOST, HostAddress, Protection, SocketAddress, TokenCheck};
 use crate::allow_list::{AllowList, KeyHolder};
+use crate::announce::loopback_ip;
 use crate::bell::Bell;
 use crate::certificate::Certificate;
 use crate::clock::Clock;
@@ -36,6 +38,7 @@ use crate::peer::{Identity, PeerClass};
 use crate::queue::QueueLimits;
 use crate::resolver::Resolver;
 use crate::socket::{self, KeyPair, PolledSocket};
+use crate::ssh::Via;
 use crate::traffic::Traffic;
 use crate::unread::{self, Unread};
 use dealer::Dealer;
@@ -64,6 +67,10 @@ pub struct EndpointConfig {
     /// This node's certificate. The secret key may be missing if all addresses are `ipc://`.
     pub certificate: Certificate,
     pub binds: Vec<Bind>,
+    /// The setting `address`. If it is a loopback address, sockets at `*` stay on loopback.
+    pub address: Option<String>,
+    /// How outgoing connections reach their hosts.
+    pub via: Via,
     /// Directory with public certificates of admitted peers, besides the keys in `admit_listed`.
     pub certificates_dir: Option<PathBuf>,
     /// Required to bind a `plain://` address.
@@ -86,6 +93,8 @@ impl EndpointConfig {
             boot,
             certificate,
             binds,
+            address: None,
+            via: Via::default(),
             certificates_dir,
             token_check,
             queue_bytes_max,
@@ -131,6 +140,7 @@ pub struct Endpoint {
     domain: String,
     bell: Bell,
     resolver: Resolver,
+    via: Via,
     /// True once a master has answered that this node was removed.
     is_removed: bool,
     standing: NodeStanding,
@@ -188,6 +198,7 @@ impl Endpoint {
             token_check: config.token_check,
             domain,
             resolver: Resolver::new(bell.clone()),
+            via: config.via,
             bell,
             is_removed: false,
             standing: NodeStanding::default(),
@@ -215,13 +226,14 @@ impl Endpoint {
             .shared
             .domains
             .insert(endpoint.domain.clone(), endpoint.allow_list.clone());
+        let loopback = config.address.as_deref().and_then(loopback_ip);
         for bind in config.binds {
-            endpoint.bind(bind)?;
+            endpoint.bind(bind, loopback)?;
         }
         Ok(endpoint)
     }
 
-    fn bind(&mut self, bind: Bind) -> Result<(), EndpointError> {
+    fn bind(&mut self, bind: Bind, loopback: Option<IpAddr>) -> Result<(), EndpointError> {
         let Bind { address, class } = bind;
         let parsed = SocketAddress::parse(&address)?;
 
@@ -238,13 +250,24 @@ impl Endpoint {
             return Err(EndpointError::TokensMissing { address });
         }
 
-        let (mut socket, monitor) = socket::router(&self.shared.context, &parsed.zmq, curve)?;
-        let bound = socket
-            .bind(&parsed.zmq)
-            .map_err(|source| EndpointError::Bind {
-                address: address.clone(),
-                source,
-            })?;
+        let everywhere = HostAddress::split(&parsed.zmq).filter(|it| it.first_host() == ANY_HOST);
+        let has_ipv6 = match loopback.filter(|_| everywhere.is_some()) {
+            Some(loopback) => loopback.is_ipv6(),
+            None => everywhere.is_some() || parsed.zmq.contains('['),
+        };
+        let (mut socket, monitor) = socket::router(&self.shared.context, has_ipv6, curve)?;
+
+        let bound = match (everywhere, loopback) {
+            (Some(wanted), Some(loopback)) => bind_loopback(&mut socket, wanted, loopback),
+            (Some(_), None) => socket
+                .bind(&parsed.zmq)
+                .map(|bound| crate::with_host(&bound, ANY_HOST)),
+            (None, _) => socket.bind(&parsed.zmq),
+        };
+        let bound = bound.map_err(|source| EndpointError::Bind {
+            address: address.clone(),
+            source,
+        })?;
         let port = bound
             .strip_prefix("tcp://")
             .and_then(|address| address.rsplit_once(':')?.1.parse().ok());
@@ -408,6 +431,11 @@ impl Endpoint {
                 .extend([polled(router.socket.fd), polled(router.unread.monitor.fd)]);
         }
         for dealer in self.dealers.values_mut() {
+            for trial in &dealer.trials {
+                is_busy |= trial.monitor.is_readable;
+                self.polled.push(polled(trial.monitor.fd));
+            }
+
             let Some(link) = &mut dealer.link else {
                 continue;
             };
@@ -464,11 +492,14 @@ impl Endpoint {
             }
             router.unread.monitor.is_readable |= next();
         }
-        for link in self
-            .dealers
-            .values_mut()
-            .filter_map(|dealer| dealer.link.as_mut())
-        {
+        for dealer in self.dealers.values_mut() {
+            for trial in &mut dealer.trials {
+                trial.monitor.is_readable |= next();
+            }
+
+            let Some(link) = &mut dealer.link else {
+                continue;
+            };
             if next() {
                 link.socket.set_readable();
             }
@@ -628,6 +659,20 @@ impl Drop for Endpoint {
     fn drop(&mut self) {
         self.shared.domains.remove(&self.domain);
     }
+}
+
+/// Binds the port of `wanted` at a loopback address. The other processes of a server connect to
+/// 127.0.0.1, so that is always bound too.
+fn bind_loopback(
+    socket: &mut PolledSocket,
+    wanted: HostAddress<'_>,
+    loopback: IpAddr,
+) -> Result<String, zmq::Error> {
+    let bound = socket.bind(&wanted.with_host(&loopback.to_string()))?;
+    if loopback != Ipv4Addr::LOCALHOST {
+        socket.bind(&crate::with_host(&bound, &Ipv4Addr::LOCALHOST.to_string()))?;
+    }
+    Ok(bound)
 }
 
 fn polled(fd: RawFd) -> libc::pollfd {

@@ -28,6 +28,8 @@ pub enum EndpointError {
     Connect { address: String, source: zmq::Error },
     #[error("cannot restrict access to '{address}': {source}")]
     Protect { address: String, source: io::Error },
+    #[error("cannot open a tunnel to '{address}': {source}")]
+    Tunnel { address: String, source: io::Error },
     #[error("ZeroMQ: {0}")]
     Socket(#[from] zmq::Error),
     #[error("cannot start the endpoint: {0}")]

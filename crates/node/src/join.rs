@@ -8,7 +8,6 @@ use wire::{
     NodeId, PeerId, Record, Role, ToClient, bytes_text,
 };
 
-use crate::address::HostAddress;
 use crate::announce::{Announcer, is_loopback};
 use crate::certificate::Certificate;
 use crate::clock::Clock;
@@ -20,6 +19,7 @@ use crate::join_error::{JoinError, TIMEOUT};
 use crate::peer::PeerClass;
 use crate::settings::Server;
 use crate::settings::file::{MasterEntry, ProcessSettings, binds_on_all_interfaces, free_port};
+use crate::ssh::Via;
 
 const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -35,11 +35,15 @@ pub struct JoinOptions {
     /// A master on this machine. It goes into the settings too, because its loopback address never
     /// changes.
     pub local_master: Option<Server>,
+    /// The setting `via` of a worker.
+    pub via: Via,
 }
 
 impl Invitation {
     /// Registers the key of `own`, which must name a node. Idempotent.
-    pub fn register(&self, own: &Certificate, is_guest: bool) -> Result<(), JoinError> {
+    pub fn register(&self, own: &Certificate, is_guest: bool, via: &Via) -> Result<(), JoinError> {
+        via.connect()?;
+
         // Send under a throwaway uuid, so that the new node's uuid is only ever used with its own
         // key.
         let sender = NodeId::random();
@@ -51,7 +55,7 @@ impl Invitation {
         }
         .to_record();
 
-        let mut masters = Conversation::open(sender, self.certificate(), &self.masters)?;
+        let mut masters = Conversation::open(sender, self.certificate(), &self.masters, via)?;
         masters.ask(|request| {
             ChangeAccess {
                 request,
@@ -74,10 +78,10 @@ impl Invitation {
                 .clone()
                 .unwrap_or_else(|| format!("{}-{role}", host_name())),
         )?;
-        self.register(&own, options.is_guest)?;
+        self.register(&own, options.is_guest, &options.via)?;
 
         let node = own.node().expect("the new certificate names a node");
-        let mut masters = Conversation::open(node, own.clone(), &self.masters)?;
+        let mut masters = Conversation::open(node, own.clone(), &self.masters, &options.via)?;
         let listed: Vec<Server> = self
             .masters
             .iter()
@@ -90,6 +94,7 @@ impl Invitation {
             dir.write_gateway(&listed, masters.query(&GetGatewayKey)?.key, &listen)?;
         } else {
             let mut settings = self.settings(&own, options.address.as_deref(), &listed);
+            settings.via = options.via.hosts().to_vec();
             if matches!(role, Role::Master | Role::Storage) {
                 dir.write_receipt_key(masters.query(&GetReceiptKey)?.key)?;
             }
@@ -125,14 +130,7 @@ impl Invitation {
             .iter()
             .all(|master| is_loopback(&master.endpoint));
         let address = address.or(is_local.then_some("127.0.0.1"));
-        let of_master = self
-            .masters
-            .first()
-            .and_then(|master| HostAddress::split(&master.endpoint));
-        let binds = binds_on_all_interfaces(
-            free_port(self.role),
-            address.or(of_master.map(|master| master.host)),
-        );
+        let binds = binds_on_all_interfaces(free_port(self.role));
 
         ProcessSettings {
             address: address.map(str::to_owned),
@@ -150,9 +148,16 @@ struct Conversation {
 }
 
 impl Conversation {
-    fn open(node: NodeId, certificate: Certificate, masters: &[Server]) -> Result<Self, JoinError> {
-        let mut endpoint =
-            Endpoint::open(EndpointConfig::new(node, BootNonce::new(1, 1), certificate))?;
+    fn open(
+        node: NodeId,
+        certificate: Certificate,
+        masters: &[Server],
+        via: &Via,
+    ) -> Result<Self, JoinError> {
+        let mut endpoint = Endpoint::open(EndpointConfig {
+            via: via.clone(),
+            ..EndpointConfig::new(node, BootNonce::new(1, 1), certificate)
+        })?;
 
         let mut connections = Vec::new();
         for Server {
@@ -341,10 +346,7 @@ mod tests {
             (Some("a\"b"), Some("s1.example"))
         );
         assert!(
-            named["bulk_bind"]
-                .as_str()
-                .unwrap()
-                .starts_with("tcp://0.0.0.0:"),
+            named["bulk_bind"].as_str().unwrap().starts_with("tcp://*:"),
             "{named}"
         );
         assert_eq!(

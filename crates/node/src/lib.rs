@@ -41,8 +41,10 @@ mod resolver;
 pub mod settings;
 pub mod signal;
 mod socket;
+pub mod ssh;
 mod traffic;
 pub mod trial;
+mod tunnel;
 mod unread;
 pub mod users;
 mod zap;
@@ -51,8 +53,8 @@ mod zap;
 #[cfg(feature = "static-zmq")]
 use libsodium_sys as _;
 
-pub use address::{PlainToken, TokenCheck, with_token};
-pub use announce::{Announcer, parse_host};
+pub use address::{HostAddress, PlainToken, TokenCheck, bracketed, with_host, with_token};
+pub use announce::{Announcer, is_loopback, parse_host};
 pub use bell::Bell;
 pub use certificate::{Certificate, CertificateError};
 pub use channel::{Inbox, Outbox};
@@ -68,4 +70,5 @@ pub use join_error::JoinError;
 pub use metrics::{Exporter, Metrics, MetricsError};
 pub use peer::{Identity, PeerClass};
 pub use settings::SettingsError;
+pub use ssh::Via;
 pub use traffic::Traffic;

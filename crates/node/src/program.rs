@@ -10,11 +10,12 @@ use std::process::ExitCode;
 
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use tracing::Level;
-use wire::Role;
+use wire::{ClientKey, Role};
 
 use crate::directory::{ProcessDir, default_dir};
 use crate::invitation::{InvitationFile, JOIN_VARIABLE};
 use crate::join::JoinOptions;
+use crate::ssh::Via;
 use crate::{JoinError, Removed, StartAfresh, StartInstalled, log, signal, trial};
 
 /// The exit code of a node that was removed from its cluster. Supervisors do not restart it.
@@ -73,6 +74,7 @@ impl PlaceArguments {
     pub fn settle(
         &self,
         role: Role,
+        via: &Via,
         invitation: impl FnOnce() -> Result<InvitationFile, JoinError>,
     ) -> Result<PathBuf, JoinError> {
         let dir = self.dir_of(role);
@@ -87,12 +89,14 @@ impl PlaceArguments {
                 &format!("{text}; a new {role} needs another --dir"),
             );
         } else {
-            invitation()?
-                .for_role(role)?
-                .accept(&dir, &self.join_options())?;
+            let options = JoinOptions {
+                via: via.clone(),
+                ..self.join_options()
+            };
+            invitation()?.for_role(role)?.accept(&dir, &options)?;
         }
         if let Some(address) = self.address.as_deref().filter(|_| role != Role::Gateway) {
-            dir.set_address(address)?;
+            dir.set_address(Some(address))?;
         }
         Ok(dir.settings())
     }
@@ -100,7 +104,7 @@ impl PlaceArguments {
 
 impl RoleArguments {
     /// The path of the settings: the given one, or that of `PlaceArguments::settle`.
-    pub fn settings(&self, role: Role) -> Result<PathBuf, JoinError> {
+    pub fn settings(&self, role: Role, via: &Via) -> Result<PathBuf, JoinError> {
         if let Some(path) = &self.settings {
             return Ok(path.clone());
         }
@@ -111,7 +115,7 @@ impl RoleArguments {
             .then(|| crate::identity::lock(&dir.0))
             .transpose()?;
         self.place
-            .settle(role, || InvitationFile::load(self.join.as_deref()))
+            .settle(role, via, || InvitationFile::load(self.join.as_deref()))
     }
 }
 
@@ -163,7 +167,7 @@ pub fn main(
     run: impl FnOnce(&Path) -> Result<(), Box<dyn Error>>,
 ) -> ExitCode {
     let (arguments, _) = parse(command(role), arguments);
-    execute(role, || run(&arguments.settings(role)?)).into()
+    execute(role, || run(&arguments.settings(role, &Via::default())?)).into()
 }
 
 /// Makes this process one of the role, calls `run`, and prints its error. Returns the exit code.
@@ -228,6 +232,16 @@ pub const CHECK_PASSED: &str = "ok";
 
 const INSTALLED_VARIABLE: &str = "ZG_INSTALLED";
 const FAILURE_VARIABLE: &str = "ZG_RESTART_FAILED";
+
+/// The variable in which a server passes `NodeRecord::server_keys` to its master, in Z85 and
+/// separated by commas.
+pub const SERVER_KEYS_VARIABLE: &str = "ZG_SERVER_KEYS";
+
+pub fn server_keys() -> Vec<ClientKey> {
+    let text = std::env::var(SERVER_KEYS_VARIABLE).unwrap_or_default();
+    let keys = text.split(',').filter_map(wire::parse_z85);
+    keys.map(ClientKey).collect()
+}
 
 /// Why this process still runs its old program after a restart, if it does.
 pub fn restart_failure() -> Option<String> {

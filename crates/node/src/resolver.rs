@@ -68,16 +68,11 @@ impl Resolver {
     }
 }
 
-/// Blocks until a name is resolved. Returns its IPv6 addresses only if it has no others, because a
-/// node with a name binds `0.0.0.0` by default.
+/// Blocks until a name is resolved. Its IPv4 addresses come first.
 pub(crate) fn resolve(name: &str) -> io::Result<Vec<IpAddr>> {
     let all: BTreeSet<IpAddr> = (name, 0)
         .to_socket_addrs()?
         .map(|address| address.ip())
         .collect();
-    let has_version_4 = all.iter().any(IpAddr::is_ipv4);
-    Ok(all
-        .into_iter()
-        .filter(|address| address.is_ipv4() == has_version_4)
-        .collect())
+    Ok(all.into_iter().collect())
 }

@@ -69,6 +69,18 @@ pub fn ignore_hangup() {
     );
 }
 
+/// Turns SIGPIPE into an error for this thread and those that it starts. `zg` lets the signal end
+/// the process, which must not happen because a child process has exited.
+pub fn block_broken_pipe() {
+    // SAFETY: the set is initialized before it is used, and only this thread's mask changes.
+    unsafe {
+        let mut signals = std::mem::zeroed();
+        libc::sigemptyset(&raw mut signals);
+        libc::sigaddset(&raw mut signals, libc::SIGPIPE);
+        libc::pthread_sigmask(libc::SIG_BLOCK, &raw const signals, std::ptr::null_mut());
+    }
+}
+
 extern "C" fn on_signal(_: libc::c_int) {
     // SAFETY: __errno_location points to this thread's errno.
     let errno = unsafe { *libc::__errno_location() };

@@ -8,6 +8,7 @@ use wire::{BootNonce, ClientKey, Duration, Instant, NodeId};
 
 use crate::address::PlainToken;
 use crate::frame::{Frame, Frames, ZmqMessage};
+use crate::tunnel::Tunnel;
 
 /// Makes libzmq refuse a connection unless the ZAP handler answers for it. The `zmq` crate lacks
 /// this option.
@@ -15,6 +16,8 @@ const ZMQ_ZAP_ENFORCE_DOMAIN: c_int = 93;
 /// Also missing in the `zmq` crate: sets `TCP_USER_TIMEOUT`.
 const ZMQ_TCP_MAXRT: c_int = 80;
 const HANDSHAKE_INTERVAL_MS: i32 = 2_000;
+/// Through a tunnel, this time includes starting ssh and opening the connection at its far end.
+const TUNNEL_HANDSHAKE_INTERVAL_MS: i32 = 15_000;
 /// The kernel probes a connection that was idle for so many seconds, and again at an interval. One
 /// that carries heartbeats never is.
 const KEEPALIVE_IDLE_S: i32 = 2;
@@ -73,13 +76,13 @@ fn socket(
 /// in this domain.
 pub(crate) fn router(
     context: &zmq::Context,
-    address: &str,
+    has_ipv6: bool,
     curve: Option<(&KeyPair, &str)>,
 ) -> Result<(PolledSocket, Monitor), zmq::Error> {
     let mut socket = socket(context, zmq::ROUTER, curve.is_some())?;
     socket.set_router_mandatory(true)?;
     socket.set_backlog(BACKLOG)?;
-    socket.set_ipv6(address.contains('['))?;
+    socket.set_ipv6(has_ipv6)?;
     if let Some((keys, domain)) = curve {
         socket.set_curve_server(true)?;
         socket.set_curve_secretkey(&keys.secret)?;
@@ -112,16 +115,22 @@ fn set_option(socket: &mut zmq::Socket, option: c_int, value: c_int) -> Result<(
     Err(zmq::Error::from_raw(unsafe { zmq_sys::zmq_errno() }))
 }
 
-/// Creates a DEALER socket connected to `address`, and a monitor of its connection.
+/// Creates a DEALER socket connected to `address`, directly or through its tunnel, and a monitor of
+/// its connection.
 pub(crate) fn dealer(
     context: &zmq::Context,
     address: &str,
     curve: Option<(&KeyPair, ClientKey)>,
     routing_id: &[u8],
     has_pings: bool,
+    tunnel: Option<Tunnel>,
 ) -> Result<(PolledSocket, Monitor), zmq::Error> {
     let socket = socket(context, zmq::DEALER, curve.is_some())?;
-    if has_pings {
+    if tunnel.is_some() {
+        socket.set_handshake_ivl(TUNNEL_HANDSHAKE_INTERVAL_MS)?;
+    }
+    // The kernel's probes do not pass through a tunnel.
+    if has_pings || tunnel.is_some() {
         // A ping tells the server its timeout too.
         socket.set_heartbeat_ivl(PING_INTERVAL_MS)?;
         socket.set_heartbeat_timeout(PING_TIMEOUT_MS)?;
@@ -144,8 +153,8 @@ pub(crate) fn dealer(
         | zmq_sys::ZMQ_EVENT_HANDSHAKE_SUCCEEDED
         | zmq_sys::ZMQ_EVENT_DISCONNECTED;
     let monitor = monitor(context, &socket, events)?;
-    socket.connect(address)?;
-    Ok((PolledSocket::new(socket)?, monitor))
+    socket.connect(tunnel.as_ref().map_or(address, Tunnel::address))?;
+    Ok((PolledSocket::new(socket)?, Monitor { tunnel, ..monitor }))
 }
 
 fn monitor(
@@ -171,6 +180,7 @@ fn monitor(
         socket: monitor,
         is_readable: true,
         connection: None,
+        tunnel: None,
         moved: (Instant::default(), 0),
     })
 }
@@ -186,6 +196,8 @@ pub(crate) struct Monitor {
     pub(crate) is_readable: bool,
     /// The descriptor of a DEALER's connection, which belongs to libzmq.
     connection: Option<RawFd>,
+    /// The tunnel that carries this connection, if there is one.
+    tunnel: Option<Tunnel>,
     /// A time within the last `MOVING_INTERVAL`, and the bytes that the connection had transferred
     /// by then.
     moved: (Instant, u64),
@@ -247,17 +259,26 @@ impl Monitor {
     /// True if the server has sent more than its greeting of 64 bytes, so it runs, and has the
     /// expected key.
     pub(crate) fn is_welcomed(&self) -> bool {
-        self.connection
-            .and_then(bytes_received)
-            .is_some_and(|bytes| bytes > 128)
+        self.transferred()
+            .is_some_and(|[_, received]| received > 128)
+    }
+
+    /// The bytes that the current connection has sent and received.
+    fn transferred(&self) -> Option<[u64; 2]> {
+        let connection = self.connection?;
+        match &self.tunnel {
+            Some(tunnel) => Some(tunnel.transferred()),
+            None => transferred(connection),
+        }
     }
 
     /// True if the TCP connection has transferred more than heartbeats since this method last
     /// returned true.
     pub(crate) fn is_moving(&mut self, now: Instant) -> bool {
-        let Some(moved) = self.connection.and_then(bytes_moved) else {
+        let Some([sent, received]) = self.transferred() else {
             return false;
         };
+        let moved = sent.saturating_add(received);
         let (since, before) = self.moved;
         let is_moving = moved.saturating_sub(before) >= BYTES_MOVED_MIN;
         if is_moving || now.since(since) >= MOVING_INTERVAL {
@@ -265,12 +286,6 @@ impl Monitor {
         }
         is_moving
     }
-}
-
-/// Returns how many bytes a TCP connection has received, plus those sent and acknowledged.
-fn bytes_moved(connection: RawFd) -> Option<u64> {
-    let [sent, received] = transferred(connection)?;
-    Some(sent.saturating_add(received))
 }
 
 /// Returns how many bytes a TCP connection has received.

@@ -30,6 +30,9 @@ impl Context {
             let wrong = || Failure::usage(format!("{TOKEN_VARIABLE} is not an access token"));
             cluster = cluster.with_token(client::key::parse(token.trim()).ok_or_else(wrong)?);
         }
+
+        // ssh may ask for a password, which must not count towards the timeout of a request.
+        cluster.via.connect()?;
         let mut connection = Connection::open(cluster)?;
         connection.on_waiting = self.output.waiting_note("");
         Ok(connection)

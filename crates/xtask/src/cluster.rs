@@ -7,7 +7,10 @@ use std::process::Command;
 use serde_json::Value;
 use xtask::DevProcess;
 
-use crate::{Result, output_of, run, target};
+use crate::{Result, output, output_of, run, target};
+
+/// Finds the Python of the system, and none that the developer has in her home.
+pub(crate) const SYSTEM_PATH: &str = "/usr/bin:/bin";
 
 /// Builds `zg`, which contains all roles, and returns its directory.
 pub(crate) fn build(profile: &str, more: &[&str]) -> Result<PathBuf> {
@@ -63,26 +66,28 @@ impl DevCluster {
         }
     }
 
-    /// The address of the web page, with a token.
-    pub(crate) fn page(&self) -> Result<String> {
-        self.printed_after("web page: ")
+    /// Copies `examples/first-project` into a home of its own, and returns the copy.
+    pub(crate) fn copy_first_project(&self) -> Result<PathBuf> {
+        let home = self.folder.join("home");
+        std::fs::create_dir(&home)
+            .map_err(|error| format!("cannot create {}: {error}", home.display()))?;
+        output(
+            "cp",
+            &["-r", "examples/first-project", &home.to_string_lossy()],
+        )?;
+        Ok(home.join("first-project"))
     }
 
-    /// Waits for the next line of `zg dev` that begins with `prefix`, and returns the rest of it.
-    pub(crate) fn printed_after(&self, prefix: &str) -> Result<String> {
-        self.dev
-            .printed_after(prefix)
-            .map_err(|error| format!("{error}: {}", errors_in(&self.folder)))
-    }
-
-    /// Runs `zg` in this cluster and returns its output.
-    pub(crate) fn zg(&self, arguments: &[&str]) -> Result<String> {
-        zg(Command::new(&self.zg), self.dev.dir(), arguments)
-    }
-
-    /// Runs `zg --json` in this cluster.
-    pub(crate) fn json(&self, arguments: &[&str]) -> Result<Value> {
-        parse(&self.zg(&[&["--json"], arguments].concat())?)
+    /// The command `zg` with these words, as a user of this cluster runs it in `project`.
+    pub(crate) fn command(&self, project: &Path, words: &str) -> Command {
+        let mut zg = Command::new(&self.zg);
+        zg.args(words.split(' '))
+            .current_dir(project)
+            .env_clear()
+            .env("PATH", SYSTEM_PATH)
+            .env("HOME", self.folder.join("home"))
+            .env("ZG_CLUSTER", self.dev.dir());
+        zg
     }
 
     /// Stops the cluster, and fails unless `zg dev` ends cleanly.

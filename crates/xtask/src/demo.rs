@@ -1,148 +1,62 @@
-//! `cargo xtask demo`: a cluster on this machine draws the Mandelbrot set.
+//! `cargo xtask demo`: a cluster on this machine runs a sweep of `examples/first-project`, and
+//! prints its table of results.
 //!
-//! The first job draws 16 strips, each as a chunk of its own; the second joins them. The result
-//! must equal the picture that the same program draws without a cluster.
+//! Each row must equal what the same command prints without a cluster.
+
+use std::path::Path;
+use std::process::Command;
 
 use crate::cluster::{self, DevCluster};
-use crate::{Result, output, root, setup};
-use serde_json::Value;
-use std::io::IsTerminal;
-use std::time::Duration;
+use crate::{Result, output_of, setup};
 
-const STRIPS: usize = 16;
-/// An `--input` that concatenates the strips of the last job into the file `picture`.
-const JOINED: &str = "job:last/*/strip:picture";
-const PROGRAM: &str = "crates/xtask/src/demo/mandelbrot.awk";
+/// The largest rate diverges, so its rows show how the table treats `NaN`.
+const SWEEP: &str = "run --name sweep --param lr=2,0.3,0.1,0.01,0.001 --param seed=1-3 -- \
+                     python3 train.py --lr {lr} --seed {seed}";
+const TABLE: &str = "table sweep --sort loss";
 
 pub(crate) fn demo() -> Result {
-    setup::install(&[setup::LIBZMQ])?;
+    setup::install(&[setup::LIBZMQ, "python3"])?;
     let programs = cluster::build("demo", &["--no-default-features"])?;
-    let colour = if std::io::stdout().is_terminal() {
-        "colour=1"
-    } else {
-        "colour=0"
-    };
-    let draw = format!("awk -v strip=$ZG_CHUNK -v {colour} -f mandelbrot.awk > strip");
-    println!(
-        "\nA cluster with two workers draws the Mandelbrot set in {STRIPS} strips, and joins them:"
-    );
-    println!("  zg run --array 1-{STRIPS} --no-input --input mandelbrot.awk -- sh -c '{draw}'");
-    println!("  zg run --no-input --input '{JOINED}' -- cat picture\n");
+    let cluster = DevCluster::start(&programs, "demo", &["--workers", "2", "--no-gateway"])?;
+    let project = cluster.copy_first_project()?;
 
-    let (cluster, start_time) =
-        timed(|| DevCluster::start(&programs, "demo", &["--workers", "2", "--no-gateway"]))?;
-    let (origins, draw_time) = timed(|| draw_strips(&cluster, &draw))?;
-    let (picture, join_time) = timed(|| {
-        cluster.zg(&[
-            "run",
-            "--no-input",
-            "--input",
-            JOINED,
-            "--",
-            "cat",
-            "picture",
-        ])
-    })?;
-    let ((), stop_time) = timed(|| cluster.stop())?;
-    let (expected, plain_time) = timed(|| {
-        let strip = |strip| {
-            output(
-                "awk",
-                &["-v", &format!("strip={strip}"), "-v", colour, "-f", PROGRAM],
-            )
-        };
-        (1..=STRIPS).map(strip).collect::<Result<String>>()
-    })?;
+    println!("\nexamples/first-project fits a line to points, and knows nothing of clusters.");
+    println!("A cluster with two workers tries five learning rates, each with three seeds:\n");
+    println!("$ zg {SWEEP}");
+    output_of(&mut cluster.command(&project, SWEEP))?;
 
-    let lines_per_strip = picture.lines().count().div_ceil(STRIPS).max(1);
-    for (number, line) in picture.lines().enumerate() {
-        let is_first = number % lines_per_strip == 0;
-        let origin = origins
-            .get(number / lines_per_strip)
-            .filter(|_| is_first)
-            .map_or("", String::as_str);
-        println!("{line}  {origin}");
+    println!("$ zg {TABLE}");
+    let status = cluster.command(&project, TABLE).status();
+    if !status.is_ok_and(|status| status.success()) {
+        return Err("zg table has failed".to_owned());
     }
-    println!();
-    for (time, step) in [
-        (
-            start_time,
-            "start the cluster: one master, one load balancer, one storage node, two workers",
-        ),
-        (draw_time, "draw the strips"),
-        (join_time, "join them"),
-        (stop_time, "stop the cluster"),
-        (
-            plain_time,
-            "draw the same picture without a cluster, one strip after the other",
-        ),
-    ] {
-        println!("{:5.1} s  {step}", time.as_secs_f64());
-    }
-    if picture != expected {
-        return Err(
-            "the cluster's picture differs from the one that was drawn without a cluster"
-                .to_owned(),
-        );
-    }
+
+    let table = output_of(&mut cluster.command(&project, &format!("--json {TABLE}")))?;
+    compare_with_local_runs(&project, &table)?;
+    cluster.stop()?;
+
     println!(
-        "\nBoth pictures are identical. To try the same program yourself, with `zg dev` and README.md:"
+        "\nEach loss equals that of a local run. To go on with the tutorial, without the page:"
     );
-    println!("  export PATH={}:$PATH", programs.display());
+    println!("  export PATH={}:$PATH; zg dev", programs.display());
     Ok(())
 }
 
-/// Runs the first job. Returns for each strip which worker drew it, and its processor time.
-fn draw_strips(cluster: &DevCluster, draw: &str) -> Result<Vec<String>> {
-    let (program, array) = (root().join(PROGRAM), format!("1-{STRIPS}"));
-    cluster.zg(&[
-        "run",
-        "--array",
-        &array,
-        "--no-input",
-        "--input",
-        &program.to_string_lossy(),
-        "--",
-        "sh",
-        "-c",
-        draw,
-    ])?;
-    let nodes = cluster.json(&["node", "list"])?;
-    let chunks = cluster.json(&["chunk", "list", "last"])?;
-    let origin = |chunk: &Value| {
-        let node = nodes["nodes"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .find(|node| node["id"] == chunk["node"]);
-        let worker = text(node.ok_or("a chunk names an unknown worker")?, "name")?;
-        let seconds = chunk["cpu_us"]
-            .as_f64()
-            .ok_or("a finished chunk has no cpu_us")?
-            / 1e6;
-        Ok(format!("{worker} {seconds:.2} s"))
-    };
-    chunks["chunks"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(origin)
-        .collect()
-}
+fn compare_with_local_runs(project: &Path, table: &str) -> Result {
+    let table = cluster::parse(table)?;
+    let rows = table["rows"].as_array().filter(|rows| !rows.is_empty());
 
-fn text<'a>(object: &'a Value, name: &str) -> Result<&'a str> {
-    object[name]
-        .as_str()
-        .ok_or_else(|| format!("zg printed no `{name}` in {object}"))
-}
+    for row in rows.ok_or("the table has no rows")? {
+        let cell = |name: &str| row[name].as_str().unwrap_or_default();
+        let mut train = Command::new("python3");
+        train.args(["train.py", "--lr", cell("lr"), "--seed", cell("seed")]);
 
-/// Returns a result and how long it took.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "only cores must not read the clock"
-)]
-fn timed<T>(work: impl FnOnce() -> Result<T>) -> Result<(T, Duration)> {
-    let start = std::time::Instant::now();
-    let result = work()?;
-    Ok((result, start.elapsed()))
+        let local = output_of(train.current_dir(project).env("PATH", cluster::SYSTEM_PATH))?;
+        if local.trim() != cell("last_line") {
+            return Err(format!(
+                "a local run prints {local}, but the cluster has {row}"
+            ));
+        }
+    }
+    Ok(())
 }

@@ -20,7 +20,7 @@ use std::process::{Command, ExitCode};
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  demo        start a cluster on this machine and draw a picture with it
+  demo        start a cluster on this machine and run a sweep of a small project on it
   check       run the lints, and the tests that start no cluster
   test        run everything that CI runs: check, real clusters, and the Python suite
   soak [PART] run the checks that take long, depend on chance, or need other systems (as root)
@@ -29,7 +29,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   setup       install what `test` needs
   reference   update doc/reference and doc/wire.md
   manual      build the manual in target/manual
-  screenshot  update doc/web-page.png and doc/terminal.svg
+  screenshot  update doc/web-page.png
   dist        build packages in target/dist: tarball, deb, wheel, image (as root) [default: all]
   release     record this commit as a release, in tests/releases/VERSION";
 

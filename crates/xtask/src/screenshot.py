@@ -19,11 +19,11 @@ flags = [
 ]
 # Chromium does not start as root with its sandbox.
 flags += ["no-sandbox"] if os.geteuid() == 0 else []
-for flag in [*flags, "hide-scrollbars", "window-size=1280,1290", f"user-data-dir={profile}"]:
+for flag in [*flags, "hide-scrollbars", "window-size=1366,900", f"user-data-dir={profile}"]:
     options.add_argument(f"--{flag}")
 browser = Chrome(service=Service("/usr/bin/chromedriver"), options=options)
 browser.get(address)
-# Wait until the charts, which show the last minute, are full.
-time.sleep(60)
+# Time for the table and its thumbnails to load.
+time.sleep(10)
 browser.save_screenshot(file)
 browser.quit()

@@ -1,83 +1,47 @@
-//! `cargo xtask screenshot`: takes the pictures of the web page and of a terminal for README.md.
+//! `cargo xtask screenshot`: takes the picture of a sweep for README.md.
+
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
 
 use crate::cluster::{self, DevCluster};
-use crate::{Result, root, run, setup};
+use crate::{Result, output_of, root, run, setup};
 
-/// Jobs for the page to show: owner, name, options, command.
-const JOBS: &[(&str, &str, &str, &str)] = &[
-    (
-        "ann",
-        "train-models",
-        "--param lr=0.1,0.01 --param seed=1-6",
-        "sleep 2; test $ZG_CHUNK != 7",
-    ),
-    (
-        "bob",
-        "align-genomes",
-        "--array 1-100",
-        "sleep 0.3; echo aligned sample $ZG_CHUNK",
-    ),
-    ("ann", "simulate-weather", "--array 1-2000", "sleep 0.5"),
-    (
-        "bob",
-        "render-film",
-        "--array 1-900 --mem 200M",
-        "sleep 0.4; head -c 20000 /dev/urandom | base64",
-    ),
-    ("bob", "encode-film", "--after render-film", "echo encoded"),
-];
+/// One file is missing, and the largest rate diverges.
+const SWEEP: &str = "submit --name fit --param lr=2,0.2,0.1,0.03,0.01,0.003,0.001,0.0003 \
+                     --param site=north,south,west,east --param seed=1-5 -- \
+                     python3 train.py data/{site}.csv --lr {lr} --seed {seed} --plot fit.svg";
 
 pub(crate) fn screenshot() -> Result {
     setup::install(&[&[setup::LIBZMQ], setup::BROWSER].concat())?;
     let programs = cluster::build("demo", &[])?;
-    let options = [
-        "--workers",
-        "4",
-        "--cpus",
-        "2",
-        "--user",
-        "ann",
-        "--user",
-        "bob",
-    ];
-    let cluster = DevCluster::start(&programs, "screenshot", &options)?;
-    let page = cluster.page()?;
-    // `zg dev` prints this line when it has added the accounts.
-    cluster.printed_after("user bob: ")?;
-    for (owner, name, options, script) in JOBS {
-        let login = cluster
-            .folder
-            .join("cluster/users")
-            .join(owner)
-            .to_string_lossy()
-            .into_owned();
-        let options: Vec<&str> = options.split(' ').collect();
-        let submit = ["--cluster", &login, "submit", "--no-input", "--name", name];
-        cluster.zg(&[&submit[..], &options, &["--", "sh", "-c", script]].concat())?;
-    }
-    let (picture, profile) = (
-        root().join("doc/web-page.png"),
-        cluster.folder.join("browser"),
-    );
+    let cluster = DevCluster::start(&programs, "screenshot", &[])?;
+    let project = cluster.copy_first_project()?;
+
+    output_of(&mut cluster.command(&project, SWEEP))?;
+    // It fails, because some chunks do.
+    let _ = output_of(&mut cluster.command(&project, "wait fit"));
+
+    let mut ui = cluster.command(&project, "-q ui fit");
+    let ui = ui.env("BROWSER", "true").stdout(Stdio::piped()).spawn();
+    let mut ui = ui.map_err(|error| format!("cannot start zg ui: {error}"))?;
+    let mut page = String::new();
+    // Without an address, the script fails.
+    let _ = BufReader::new(ui.stdout.take().expect("it is piped")).read_line(&mut page);
+
+    let page = format!("{}?sort=loss", page.trim());
+    let picture = root().join("doc/web-page.png");
+    let profile = cluster.folder.join("browser");
     let arguments = [
         "crates/xtask/src/screenshot.py",
         &page,
         &picture.to_string_lossy(),
         &profile.to_string_lossy(),
     ];
-    run("/usr/bin/python3", &arguments)?;
-    cluster.stop()?;
+    let taken = run("/usr/bin/python3", &arguments);
+    run("kill", &[&ui.id().to_string()])?;
+    ui.wait()
+        .map_err(|error| format!("cannot stop zg ui: {error}"))?;
 
-    let cluster = DevCluster::start(&programs, "terminal", &[])?;
-    let (programs, dir) = (programs.to_string_lossy(), cluster.folder.join("cluster"));
-    run(
-        "/usr/bin/python3",
-        &[
-            "crates/xtask/src/terminal.py",
-            &programs,
-            &dir.to_string_lossy(),
-            "doc/terminal.svg",
-        ],
-    )?;
+    taken?;
     cluster.stop()
 }

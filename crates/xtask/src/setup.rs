@@ -34,6 +34,9 @@ const FOR_CLUSTERS: &[&str] = &[
     // Networks between the machines of a test.
     "iproute2",
     "nftables",
+    // For `zg up`. The tests start their own sshd in each machine.
+    "openssh-server",
+    "sudo",
     // Lists the processes that a job has left.
     "procps",
     // For the cases of `srun --mpi`.

@@ -87,11 +87,11 @@ fn check_documents(members: &[Member], violations: &mut Violations) -> Result {
     documents::check_members(map, &read(map)?, &folders, "`", "`", violations);
 
     let diagram = "doc/system-diagram.svg";
-    let text = read(diagram)?;
+    let processes = ["zg", "master", "loadbalancer", "worker", "storage"].map(String::from);
     documents::check_members(
         diagram,
-        &text,
-        &names(members),
+        &read(diagram)?,
+        &processes,
         "<g id=\"",
         "\"",
         violations,

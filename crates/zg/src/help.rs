@@ -5,21 +5,21 @@ use clap::{Arg, Command};
 use client::report::Failure;
 use client::request::{COMMON, TABLE};
 
-/// The commands that `zg --help` lists. The roles, `man` and `answer` work too.
+/// The commands that `zg --help` lists. The roles and a few hidden ones work too.
 #[rustfmt::skip]
 const GROUPS: [(&str, &[&str]); 4] = [
     ("Daily commands", &[
-        "run", "submit", "list", "logs", "wait", "get", "table", "cancel", "explain", "allow",
+        "run", "submit", "list", "logs", "wait", "get", "table", "cancel", "explain", "ui", "allow",
     ]),
     ("Commands for jobs and data", &[
-        "job", "chunk", "file", "secret", "task", "service", "slurm", "completions",
+        "job", "chunk", "file", "secret", "task", "service", "slurm",
     ]),
     ("Commands for accounts and costs", &[
         "login", "whoami", "key", "token", "user", "usage", "budget", "project", "ledger",
     ]),
     ("Commands for clusters", &[
-        "status", "top", "doctor", "dev", "server", "invite", "join", "alloc", "node", "cluster",
-        "events", "backup", "restore",
+        "up", "down", "status", "top", "doctor", "dev", "server", "invite", "join", "alloc", "node",
+        "cluster", "events", "backup", "restore",
     ]),
 ];
 
@@ -31,7 +31,7 @@ pub fn with_groups(zg: Command) -> Command {
     let header = zg.get_styles().get_header();
     let literal = zg.get_styles().get_literal();
 
-    let mut template = String::from("{about}\n\n{usage-heading} {usage}\n");
+    let mut template = String::from("{about}\n{usage-heading} {usage}\n");
     for (heading, names) in GROUPS {
         template += &format!("\n{header}{heading}:{header:#}\n");
         for name in names {

@@ -105,6 +105,10 @@ pub fn is_built_in(role: Role) -> bool {
     find(role.word()).is_some()
 }
 
+pub fn built_without_gateway() -> Failure {
+    Failure::usage("this zg was built without the gateway").hint("Use cargo build --release")
+}
+
 /// The roles as subcommands, for the help, the completions and the manual pages.
 pub fn commands() -> impl Iterator<Item = Command> {
     let command = |role| {

@@ -1,6 +1,6 @@
 //! Handles heartbeats. The replies identify the leader and announce changes.
 
-use wire::health::DiskState;
+use wire::health::{DiskSpace, DiskState};
 use wire::record::{ChunkItem, NodeRecord, holding};
 use wire::running::{RunningChunk, decode_running};
 use wire::{
@@ -67,6 +67,14 @@ impl Core {
         self.presence.on_inputs(&self.state, fixed);
         self.presence
             .set_disk(node, DiskState::of(fixed.is_full, fixed.is_stalled));
+        if fixed.disk_size > 0 {
+            let space = DiskSpace {
+                free: fixed.disk_free,
+                size: fixed.disk_size,
+            };
+            self.presence.set_space(node, space);
+        }
+
         // A worker of another account could claim to run any chunk.
         let is_served = |run: &RunningChunk| {
             self.state

@@ -664,6 +664,7 @@ impl Core {
             version: self.config.build.release().into(),
             next_build: self.config.next_build.clone(),
             program_trouble: self.config.program_trouble.clone(),
+            server_keys: self.config.server_keys.clone(),
             endpoint: self.config.endpoint.clone(),
             bulk_endpoint: self.config.raft_endpoint.clone(),
             ..NodeRecord::new(node, Role::Master)

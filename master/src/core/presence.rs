@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::health::DiskState;
+use wire::health::{DiskSpace, DiskState};
 use wire::record::{InputCounts, NodeInputs, RunLoad};
 use wire::running::RunningChunk;
 use wire::survey::{NodeSurvey, Survey};
@@ -39,6 +39,8 @@ pub(super) struct Presence {
     surveys: BTreeMap<NodeId, (BootNonce, Survey)>,
     /// The workers and storage nodes whose disks are not well.
     disks: BTreeMap<NodeId, DiskState>,
+    /// The disk space in the last heartbeat of each worker and storage node.
+    spaces: BTreeMap<NodeId, DiskSpace>,
 }
 
 /// The last heartbeat of a worker.
@@ -166,6 +168,14 @@ impl Presence {
         } else {
             self.disks.insert(node, disk)
         };
+    }
+
+    pub(super) fn set_space(&mut self, node: NodeId, space: DiskSpace) {
+        self.spaces.insert(node, space);
+    }
+
+    pub(super) fn space(&self, node: NodeId) -> Option<DiskSpace> {
+        self.spaces.get(&node).copied()
     }
 
     pub(super) fn disk(&self, node: NodeId) -> DiskState {
@@ -316,6 +326,7 @@ impl Presence {
         self.inputs.remove(&worker);
         self.surveys.remove(&worker);
         self.disks.remove(&worker);
+        self.spaces.remove(&worker);
     }
 
     /// True if a heartbeat of this worker has told which chunks it runs.

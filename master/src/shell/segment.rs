@@ -44,6 +44,7 @@ impl SegmentStore {
             node,
             boot,
             certificate,
+            via: node::Via::default(),
         });
         thread::Builder::new()
             .name("segments".into())

@@ -327,6 +327,7 @@ pub fn hello(request: u64, record: &NodeRecord) -> Vec<u8> {
             record.version.clone()
         },
         next_build: None,
+        server_keys: Vec::new(),
         program_trouble: None,
     };
     fixed.frame(record.node, &names.to_record())

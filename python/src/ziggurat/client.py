@@ -17,10 +17,11 @@ import time
 import uuid
 from pathlib import Path
 from typing import Any, BinaryIO, Iterator, Optional, Union
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, urlencode
 
 from . import zg as program
 from .error import ZigguratError
+from .gateway import ChildGateway, SharedGateway
 
 log = logging.getLogger("ziggurat")
 
@@ -45,48 +46,35 @@ class _Owner:
 class Client:
     """A connection to a cluster.
 
-    `url` is the address of its gateway, and `token` comes from `zg token add`. The defaults are
-    $ZG_URL and $ZG_TOKEN, and then those of the cluster that `zg` uses. Threads can share a client.
+    It uses the cluster of `zg`, with the same key. For a shared gateway, `url` is its address and
+    `token` comes from `zg token add`; the defaults are $ZG_URL and $ZG_TOKEN. Threads can share a
+    client.
     """
 
     def __init__(self, url: Optional[str] = None, token: Optional[str] = None) -> None:
-        url, token = url or os.environ.get("ZG_URL"), token or os.environ.get("ZG_TOKEN")
-        self._tries, self._timeout, self._connections = _TRIES, _TIMEOUT, threading.local()
+        url = url or os.environ.get("ZG_URL")
+        token = token or os.environ.get("ZG_TOKEN") or None
         path = program.find()
-        self._zg = path and program.Zg(path, token)
+
+        self._gateway: Union[ChildGateway, SharedGateway]
+        if url and token:
+            self._gateway = SharedGateway(url, token)
+            self._zg = path and program.Zg(path, token)
+        elif url:
+            raise ValueError(f"the gateway at {url} needs a token: set ZG_TOKEN, or unset ZG_URL")
+        elif path:
+            self._gateway = ChildGateway(path, token)
+            self._zg = self._gateway.zg
+        else:
+            raise ValueError("cannot find a cluster: put zg in PATH, or set ZG_URL and ZG_TOKEN")
+
+        # Equal for the clients that can read the same files.
+        self.identity = self._gateway.identity
         # True if `zg` uses the cluster of `url`; `None` = unknown.
         self._is_same_cluster = None if url else True
-        if not url or not token:
-            if not path:
-                raise ValueError(
-                    "cannot find a cluster: put zg in PATH, or set ZG_URL and ZG_TOKEN"
-                )
-            found = program.Zg(path).run("token", "show")
-            self._token = token = token or found["token"]
-            url = url or self._choose(found["urls"])
-        self._token = token
-        self._connect(url)
-
-    def _choose(self, urls: list[str]) -> str:
-        """The first gateway that responds. Some may have stopped."""
-        for url in urls if len(urls) > 1 else []:
-            other = self.with_timeout(2)
-            other._connect(url)
-            with contextlib.suppress(ZigguratError):
-                other.request("GET", "/status")
-                return url
-        return urls[0]
-
-    def _connect(self, url: str) -> None:
-        parts = urlsplit(url)
-        if parts.scheme not in ("http", "https") or not parts.hostname:
-            raise ValueError(f"'{url}' is not an address such as http://127.0.0.1:7700")
-        self._kind = (
-            http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
-        )
-        self._host, self._prefix = parts.netloc, parts.path.rstrip("/")
-        # Equal for the clients that can read the same files.
-        self.identity = url, self._token
+        self._tries = _TRIES
+        self._timeout: float = _TIMEOUT
+        self._connections = threading.local()
 
     def with_timeout(self, seconds: float) -> Client:
         """Returns a client that gives up after about this time."""
@@ -119,12 +107,12 @@ class Client:
         With `to`, the response replaces the content of this file instead. Files do not have to fit
         into memory.
         """
-        headers = {"Authorization": f"Bearer {self._token}"}
+        headers = dict(self._gateway.headers)
         if isinstance(body, dict):
             body, headers["Content-Type"] = json.dumps(body).encode(), "application/json"
         elif body is not None:
             headers["Content-Type"] = "application/octet-stream"
-        path = f"{self._prefix}/api/v1{path}" + (f"?{urlencode(query)}" if query else "")
+        path = f"{self._gateway.prefix}/api/v1{path}" + (f"?{urlencode(query)}" if query else "")
         for attempt in range(self._tries):
             try:
                 return self._send(method, path, body, headers, to)
@@ -139,7 +127,7 @@ class Client:
     ) -> Any:
         connection = getattr(self._connections, "open", None)
         if connection is None:
-            connection = self._kind(self._host, timeout=self._timeout, blocksize=_BLOCK_SIZE)
+            connection = self._gateway.connect(timeout=self._timeout, blocksize=_BLOCK_SIZE)
             # The connection is closed when its thread or this client ends, or another one replaces
             # it.
             self._connections.owner = _Owner(connection)
@@ -188,7 +176,7 @@ class Client:
         try:
             yield
         except (OSError, http.client.HTTPException) as error:
-            message = f"no response from the gateway at {self._host}: {error}"
+            message = f"no response from {self._gateway.name}: {error}"
             raise ZigguratError(0, "gateway_unreachable", message) from None
 
     def submit(self, command: Optional[list[str]] = None, **flags: Any) -> Job:
@@ -354,6 +342,26 @@ class Job:
         while page := self.client.request("GET", f"/jobs/{self.id}/chunks", query=query):
             yield from page
             query["after"] = page[-1]["chunk"]
+
+    def table(self, sort: Optional[str] = None, descending: bool = False) -> list[dict[str, Any]]:
+        """Returns the rows of `zg table`, such as for `pandas.DataFrame(job.table())`.
+
+        A row has the parameters of a chunk as strings, the fields of its last line if that is a
+        JSON object, and how it has ended. `sort` names a column. Missing values are `None`.
+        """
+        query = {"sort": sort, "descending": int(descending)} if sort else None
+        table = self.client.request("GET", f"/jobs/{self.id}/table", query=query)
+        if table["unreadable"]:
+            message = f"the output of chunk {table['unreadable'][0]} of job {self.number} is gone"
+            raise ZigguratError(404, "not_found", message, f"See: zg table {self.number}")
+
+        # JSON has no such numbers.
+        fields = [column["name"] for column in table["columns"] if column["kind"] == "field"]
+        for row in table["rows"]:
+            for name in fields:
+                if row[name] in ("NaN", "Infinity", "-Infinity"):
+                    row[name] = float(row[name])
+        return table["rows"]
 
     def log(self, chunk: Optional[int] = None, stream: str = "stdout") -> str:
         """Returns what a chunk has written to `stdout` or `stderr`.

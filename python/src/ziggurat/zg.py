@@ -1,6 +1,4 @@
-"""Calls the program `zg`, which knows the cluster of `zg login` or `zg dev`, and stores folders and
-environments.
-"""
+"""Calls the program `zg`, which knows the user's cluster, and stores folders and environments."""
 
 from __future__ import annotations
 
@@ -10,9 +8,12 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from typing import Any, Optional
+from typing import Any, BinaryIO, Optional
 
 from .error import ZigguratError
+
+# The codes of errors after which a command may succeed if it is repeated.
+_TEMPORARY = ("no_leader", "not_leader", "no_storage", "not_ready", "busy", "timed_out")
 
 
 def find() -> Optional[str]:
@@ -21,47 +22,47 @@ def find() -> Optional[str]:
 
 
 class Zg:
-    """Runs `zg` for the account of `token`, or for its own."""
+    """Runs `zg` for the account of `token`, or for its own.
 
-    def __init__(self, path: str, token: Optional[str] = None) -> None:
-        self._path, self._token = path, token
+    `cluster` is the directory of its cluster; the default is the one that `zg` chooses.
+    """
+
+    def __init__(
+        self, path: str, token: Optional[str] = None, cluster: Optional[str] = None
+    ) -> None:
+        self._token = token
+        self._command = [path, "--json", *(["--cluster", cluster] if cluster else [])]
 
     def run(
         self, *arguments: str, folder: Optional[str] = None, unset: tuple[str, ...] = ()
     ) -> Any:
         """Returns the JSON that a command prints. `unset` names variables that it must not see."""
+        ended = subprocess.run(
+            [*self._command, *arguments],
+            cwd=folder,
+            env=self._variables(unset),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+        )
+        if ended.returncode != 0:
+            raise error_of(ended.stderr, ended.returncode)
+        return json.loads(ended.stdout)
+
+    def start(self, *arguments: str, errors: BinaryIO) -> subprocess.Popen:
+        """Starts a command, with pipes as its standard input and output."""
+        return subprocess.Popen(
+            [*self._command, *arguments],
+            env=self._variables(),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=errors,
+        )
+
+    def _variables(self, unset: tuple[str, ...] = ()) -> dict[str, str]:
         variables = {name: value for name, value in os.environ.items() if name not in unset}
         if self._token is not None:
             variables["ZG_AS_TOKEN"] = self._token
-
-        command = [self._path, "--json", *arguments]
-        ended = subprocess.run(
-            command, cwd=folder, env=variables, stdin=subprocess.DEVNULL, capture_output=True
-        )
-        notes = ended.stderr.decode(errors="replace")
-        if ended.returncode == 0:
-            return json.loads(ended.stdout)
-
-        try:
-            error = json.loads(notes.splitlines()[-1])["error"]
-        except (ValueError, LookupError, TypeError):
-            error = {
-                "code": "zg_failed",
-                "message": notes.strip().replace("; to replace it, add --force", "")
-                or f"zg ended with exit code {ended.returncode}",
-            }
-
-        is_temporary = error["code"] in (
-            "no_leader",
-            "not_leader",
-            "no_storage",
-            "not_ready",
-            "busy",
-            "timed_out",
-        )
-        raise ZigguratError(
-            503 if is_temporary else 400, error["code"], error["message"], error.get("hint") or ""
-        )
+        return variables
 
     def store(self, request: dict[str, Any], **options: Any) -> tuple[dict[str, Any], list[str]]:
         """Stores the local files of a job by the rules of `zg run`.
@@ -78,3 +79,16 @@ class Zg:
                     error.status, error.code, str(error).replace(f"{file.name}: ", "")
                 ) from None
         return printed["spec"], printed["notes"]
+
+
+def error_of(stderr: bytes, exit_code: int) -> ZigguratError:
+    """The error of a command that has failed."""
+    notes = stderr.decode(errors="replace")
+    try:
+        error = json.loads(notes.splitlines()[-1])["error"]
+    except (ValueError, LookupError, TypeError):
+        message = notes.strip().replace("; to replace it, add --force", "")
+        error = {"code": "zg_failed", "message": message or f"zg ended with exit code {exit_code}"}
+
+    status = 503 if error["code"] in _TEMPORARY else 400
+    return ZigguratError(status, error["code"], error["message"], error.get("hint") or "")

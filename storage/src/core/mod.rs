@@ -25,6 +25,7 @@ mod upload_table;
 use std::collections::{BTreeMap, BTreeSet};
 
 use content::{Ask, ServeRefusal, StoreError};
+use wire::health::DiskSpace;
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::record::Placement;
 use wire::{
@@ -136,6 +137,8 @@ pub enum Event<'a> {
     DiskFull,
     /// Whether writes take many seconds.
     DiskStalled { is_stalled: bool },
+    /// The free space of the disk was measured.
+    SpaceMeasured { space: DiskSpace },
     /// A deadline has passed, or the shell has delivered all pending events.
     Tick,
 }
@@ -250,6 +253,7 @@ pub struct Storage {
     /// The disk has no room for new input files.
     is_full: bool,
     is_stalled: bool,
+    space: DiskSpace,
     readers: Readers,
     unrecorded: BTreeMap<LimitedAccount, UnrecordedFiles>,
     /// Time of the current event.
@@ -285,6 +289,7 @@ impl Storage {
             counts: StorageCounts::default(),
             is_full: false,
             is_stalled: false,
+            space: DiskSpace::default(),
             readers: Readers::default(),
             unrecorded: BTreeMap::new(),
             now,
@@ -311,6 +316,7 @@ impl Storage {
             }
             Event::DiskFull => self.set_full(true),
             Event::DiskStalled { is_stalled } => self.is_stalled = is_stalled,
+            Event::SpaceMeasured { space } => self.space = space,
             Event::Tick => {}
         }
 

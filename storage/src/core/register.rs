@@ -67,6 +67,8 @@ impl Storage {
                 boot,
                 is_full,
                 is_stalled,
+                disk_free: self.space.free,
+                disk_size: self.space.size,
                 ..WorkerStatus::DEFAULT
             }
             .frame(self.config.node, &[]);

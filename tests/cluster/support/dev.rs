@@ -84,12 +84,7 @@ impl Dev {
         };
         let process = DevProcess::start(&mut command).expect("the cluster starts");
 
-        // `zg dev` creates the token and the accounts after the cluster is ready.
-        if !arguments.contains(&"--no-gateway") {
-            process
-                .printed_after("web page: ")
-                .expect("there is a token");
-        }
+        // `zg dev` creates the accounts after the cluster is ready.
         for pair in arguments.windows(2) {
             if let ["--user", name] = pair {
                 let login = process

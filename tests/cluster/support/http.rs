@@ -54,7 +54,7 @@ impl Reply {
 }
 
 impl Http {
-    /// Returns a client for the cluster's gateway, with the access token that `zg dev` created.
+    /// Returns a client for the cluster's gateway, with an access token of the operator.
     pub fn of(dev: &Dev) -> Self {
         let read = |name: &str| std::fs::read_to_string(dev.cluster.join(name)).ok();
         let settings = read("gateway1/settings.toml").expect("it has settings");
@@ -63,7 +63,12 @@ impl Http {
             .find_map(|line| line.strip_prefix("listen = "))
             .expect("it listens");
         let address = line.trim_matches('"').to_owned();
-        let token = read("token").expect("there is a token").trim().to_owned();
+        let token = read("token").unwrap_or_else(|| {
+            let made = dev.zg(&["token", "add", "admin"]).expect_success().stdout;
+            std::fs::write(dev.cluster.join("token"), &made).expect("written");
+            String::from_utf8(made).expect("a token is text")
+        });
+        let token = token.trim().to_owned();
         let http = Self { address, token };
         until(|| (http.get("/readyz").status == 200).then_some(())).expect("it answers");
         http

@@ -2,7 +2,6 @@
 
 import concurrent.futures
 import functools
-import json
 import os
 import shutil
 import signal
@@ -210,8 +209,9 @@ class Relay:
 
 
 def test_an_outage_is_survived_with_a_warning(caplog):
-    relay = Relay(json.loads(zg("--json", "token", "show"))["urls"][0])
-    with Executor(client=Client(f"http://127.0.0.1:{relay.listener.getsockname()[1]}")) as executor:
+    relay = Relay(os.environ["GATEWAY"])
+    url = f"http://127.0.0.1:{relay.listener.getsockname()[1]}"
+    with Executor(client=Client(url, os.environ["GATEWAY_TOKEN"])) as executor:
         results = executor.map(lambda n: time.sleep(0.1) or n, range(60))
         assert next(results) == 0
         relay.is_up = False
@@ -261,7 +261,7 @@ def before_zg_answer(line, folder, monkeypatch):
     """Runs a line of shell at the start of `zg answer`, which follows each accepted job."""
     wrapper = folder / "zg"
     wrapper.write_text(
-        f'#!/bin/sh\nif [ "$2" = answer ]; then {line}; fi\nexec {shutil.which("zg")} "$@"\n'
+        f'#!/bin/sh\ncase $* in *" answer"*) {line}; esac\nexec {shutil.which("zg")} "$@"\n'
     )
     wrapper.chmod(0o755)
     monkeypatch.setenv("PATH", str(folder), prepend=os.pathsep)

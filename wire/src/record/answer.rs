@@ -50,7 +50,7 @@ pub struct NodeRecord {
     pub sandbox: SandboxLevel,
     #[bilrost(13)]
     pub name: String,
-    /// Endpoint of the control socket.
+    /// Endpoint of the control socket. It may have several hosts, joined by `+`.
     #[bilrost(14)]
     pub endpoint: String,
     /// Endpoint for file transfers. For a master, the endpoint that other masters connect to.
@@ -84,6 +84,10 @@ pub struct NodeRecord {
     /// Why a master has no copy of a program, or why a worker does not run the installed one.
     #[bilrost(24)]
     pub program_trouble: Option<String>,
+    /// For the master of a server: the other keys in the server's directory. They belong to its
+    /// load balancer, storage node and gateway, and to the operator who founded the cluster there.
+    #[bilrost(tag(25), encoding(packed))]
+    pub server_keys: Vec<ClientKey>,
 }
 
 /// What a worker offers besides CPUs and memory. Other nodes have the default.
@@ -231,6 +235,7 @@ impl NodeRecord {
             next_build: None,
             is_restarting: false,
             program_trouble: None,
+            server_keys: Vec::new(),
         }
     }
 }
@@ -271,6 +276,9 @@ pub struct NodeHealth {
     pub is_suspect: bool,
     #[bilrost(7)]
     pub disk: DiskState,
+    /// Workers and storage nodes; `None` = it has not been reported.
+    #[bilrost(8)]
+    pub space: Option<crate::health::DiskSpace>,
 }
 
 /// The nodes in a `node_welcome`.
@@ -707,7 +715,8 @@ pub struct StatusRecord {
     /// Nodes whose disks have no room for new work or files.
     #[bilrost(tag(18), encoding(packed))]
     pub full: Vec<NodeId>,
-    /// The addresses of the gateways, the one that started last first. Some may have stopped since.
+    /// The addresses that gateways of 0.1.0 have recorded, the newest first. Only clients of that
+    /// release read them.
     #[bilrost(19)]
     pub gateways: Vec<String>,
     /// The pools of the cluster: their sizes, and what running chunks hold of them.

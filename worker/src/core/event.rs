@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 pub use sandbox::outcome::{RunEnd, Usage};
 use wire::AccountId;
+use wire::health::DiskSpace;
 use wire::job::{CacheMark, JobAdditions, JobBody, JobSpec};
 use wire::owner::{USER_ID_FIRST, UserRefusal};
 use wire::query::AnyQuestion;
@@ -354,6 +355,10 @@ pub enum Event<'a> {
     /// Whether writes take many seconds. No chunk starts while they do.
     DiskStalled {
         is_stalled: bool,
+    },
+    /// The free space of the scratch directory's disk was measured.
+    SpaceMeasured {
+        space: DiskSpace,
     },
     /// The disk is almost full, and neither the cache nor the trash can give up space.
     DiskMeasured {

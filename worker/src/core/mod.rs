@@ -36,6 +36,7 @@ mod slots;
 mod stop;
 mod survey;
 
+use wire::health::DiskSpace;
 use wire::job::WorkerKind;
 use wire::record::InputCounts;
 use wire::secret::AssignmentProof;
@@ -128,6 +129,7 @@ pub struct Worker {
     reported: ReportedCredit,
     is_disk_low: bool,
     is_disk_stalled: bool,
+    disk_space: DiskSpace,
     is_stopping: bool,
     /// True while an operator wants this worker to finish its runs and restart.
     must_restart: bool,
@@ -175,6 +177,7 @@ impl Worker {
             reported: ReportedCredit::default(),
             is_disk_low: false,
             is_disk_stalled: false,
+            disk_space: DiskSpace::default(),
             is_stopping: false,
             must_restart: false,
             lifetime: EndStage::Running,
@@ -234,6 +237,7 @@ impl Worker {
             Event::SlotSignaled { slot } => self.return_runs(|other| other == slot, now, actions),
             Event::DiskLow { is_low } => self.on_disk_low(is_low, actions),
             Event::DiskStalled { is_stalled } => self.is_disk_stalled = is_stalled,
+            Event::SpaceMeasured { space } => self.disk_space = space,
             Event::DiskMeasured { usage } => self.on_disk_measured(usage, actions),
             Event::FailedOnFullDisk { run, usage } => self.on_failed_on_full_disk(run, usage),
             Event::Measured { loads } => self.on_measured(loads),
@@ -492,6 +496,8 @@ impl Worker {
             confirmed_index: self.assignment.confirmed_index,
             is_full: self.is_disk_low,
             is_stalled: self.is_disk_stalled,
+            disk_free: self.disk_space.free,
+            disk_size: self.disk_space.size,
             ..WorkerStatus::DEFAULT
         }
     }

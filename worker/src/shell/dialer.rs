@@ -7,6 +7,7 @@ use std::io;
 use std::thread;
 use std::time::Duration;
 
+use node::Via;
 use node::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use node::dial::{Dialed, dial, host_and_port};
 use wire::survey::Unreachable;
@@ -28,12 +29,12 @@ pub(super) struct Dialer {
 }
 
 impl Dialer {
-    pub(super) fn start() -> io::Result<Self> {
+    pub(super) fn start(via: Via) -> io::Result<Self> {
         let (orders, orders_rx) = unbounded();
         let (reports_tx, reports) = unbounded();
         thread::Builder::new()
             .name("dialer".into())
-            .spawn(move || run(&orders_rx, &reports_tx))?;
+            .spawn(move || run(&orders_rx, &reports_tx, &via))?;
 
         Ok(Self {
             needed: Vec::new(),
@@ -52,7 +53,7 @@ impl Dialer {
     }
 }
 
-fn run(orders: &Receiver<Vec<NeededEndpoint>>, reports: &Sender<Vec<Unreachable>>) {
+fn run(orders: &Receiver<Vec<NeededEndpoint>>, reports: &Sender<Vec<Unreachable>>, via: &Via) {
     let Ok(mut needed) = orders.recv() else {
         return;
     };
@@ -60,7 +61,7 @@ fn run(orders: &Receiver<Vec<NeededEndpoint>>, reports: &Sender<Vec<Unreachable>
     let mut reported: Option<Vec<Unreachable>> = None;
     loop {
         needed = orders.try_iter().last().unwrap_or(needed);
-        let unreachable = dial_all(&needed);
+        let unreachable = dial_all(&needed, via);
         let pause = if unreachable.is_empty() {
             INTERVAL
         } else {
@@ -82,11 +83,13 @@ fn run(orders: &Receiver<Vec<NeededEndpoint>>, reports: &Sender<Vec<Unreachable>
 }
 
 /// Dials all endpoints at the same time, because a firewall may drop packets silently.
-fn dial_all(needed: &[NeededEndpoint]) -> Vec<Unreachable> {
+fn dial_all(needed: &[NeededEndpoint], via: &Via) -> Vec<Unreachable> {
     thread::scope(|scope| {
         let threads: Vec<_> = needed
             .iter()
-            .flat_map(|needed| thread::Builder::new().spawn_scoped(scope, || dial_twice(needed)))
+            .flat_map(|needed| {
+                thread::Builder::new().spawn_scoped(scope, || dial_twice(needed, via))
+            })
             .collect();
         threads
             .into_iter()
@@ -95,14 +98,14 @@ fn dial_all(needed: &[NeededEndpoint]) -> Vec<Unreachable> {
     })
 }
 
-fn dial_twice(needed: &NeededEndpoint) -> Option<Unreachable> {
+fn dial_twice(needed: &NeededEndpoint, via: &Via) -> Option<Unreachable> {
     let address = host_and_port(&needed.endpoint)?;
-    if dial(address) == Dialed::Open {
+    if dial(&needed.endpoint, via) == Dialed::Open {
         return None;
     }
 
     thread::sleep(SECOND_TRY_DELAY);
-    let dialed = dial(address);
+    let dialed = dial(&needed.endpoint, via);
     (dialed != Dialed::Open).then(|| Unreachable {
         node: needed.node,
         address: address.to_owned(),

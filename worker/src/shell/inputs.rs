@@ -255,18 +255,11 @@ fn start_supplier(
     cache: &Arc<Cache>,
     storage: &StorageList,
 ) -> Result<Supplier, ShellError> {
-    let certificate = ourselves.certificate.clone();
     let settings = SupplySettings {
         spreads: true,
         ..SupplySettings::default()
     };
-    let supplier = Supplier::start(
-        ourselves.node,
-        ourselves.boot,
-        certificate,
-        cache.clone(),
-        settings,
-    )?;
+    let supplier = Supplier::start(ourselves, cache.clone(), settings)?;
     supplier.set_holders(storage.addresses());
     Ok(supplier)
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::thread;
 
 use content::LocalIdentity;
-use node::{Announcer, Bind, Clock, Endpoint, EndpointConfig, PeerClass, signal};
+use node::{Announcer, Bind, Clock, Endpoint, EndpointConfig, HostAddress, PeerClass, signal};
 use rustix::process::geteuid;
 use sandbox::Groups;
 use wire::WallTime;
@@ -46,7 +46,8 @@ pub(super) fn open_endpoint(
     Ok(Endpoint::open(EndpointConfig {
         binds: binds.collect(),
         certificates_dir: config.certificates_dir.clone(),
-        ..EndpointConfig::new(identity.node, identity.boot, identity.certificate.clone())
+        address: config.address.clone(),
+        ..identity.endpoint_config()
     })?)
 }
 
@@ -255,16 +256,9 @@ fn bound_address(bound: &str) -> IpAddr {
 
 /// The host at which other machines reach this one. `control` is empty if the worker has no port.
 fn announced_host(announcer: &Announcer, control: &str) -> String {
-    let announced = if control.is_empty() {
-        announcer.endpoint(None, "tcp://0.0.0.0:0")
-    } else {
-        control.to_owned()
-    };
-    let host = announced
-        .strip_prefix("tcp://")
-        .and_then(|address| address.rsplit_once(':'))
-        .map_or("", |(host, _)| host);
-    host.to_owned()
+    let host =
+        HostAddress::split(control).map_or_else(|| announcer.host(), HostAddress::first_host);
+    node::bracketed(host)
 }
 
 fn serves_one_account(config: &Config, level: SandboxLevel) -> Result<bool, String> {

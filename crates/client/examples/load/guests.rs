@@ -19,7 +19,9 @@ impl Client<'_> {
             Ok(invitation) => invitation,
             Err(error) => return Some(Err(format!("{name} could not be invited: {error}"))),
         };
-        let guest = match self.until_answered(|_| account::accept(&invitation, dir.path()))? {
+        let guest = match self
+            .until_answered(|_| account::accept(&invitation, dir.path(), &node::Via::default()))?
+        {
             Ok(guest) => guest,
             Err(error) => return Some(Err(format!("{name} could not join: {error}"))),
         };

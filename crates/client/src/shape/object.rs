@@ -151,8 +151,11 @@ pub struct ExplanationJson {
     pub reason: Option<&'static str>,
     /// The reason as a sentence
     pub detail: Option<String>,
-    /// The failed chunks, by cause
+    /// The failed chunks, by cause and last line. The commonest are first
     pub failures: Vec<FailureGroupJson>,
+    /// The number of failed chunks that were examined; null if all were. The counts are then
+    /// estimates
+    pub failures_sampled: Option<u64>,
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -216,11 +219,18 @@ pub struct FailureGroupJson {
     pub only_worker: Option<String>,
     /// The cause, such as exit code 1
     pub cause: String,
-    /// Number of chunks with this cause
+    /// Number of chunks in this group
     pub count: u64,
+    /// The count, the message and the shared parameters, for people
+    pub summary: String,
+    /// Their last line, with N and PATH for the numbers and paths that differ. May be empty
+    pub message: String,
+    /// The parameters that all of them have, but not all chunks of the job
+    #[schemars(with = "BTreeMap<String, String>")]
+    pub shared: serde_json::Map<String, Value>,
     /// Number of an example chunk
     pub chunk: u64,
-    /// The last line of that chunk's standard error
+    /// The last line of that chunk's standard error, or else of its standard output
     pub stderr_line: String,
 }
 
@@ -419,6 +429,10 @@ pub struct NodeJson {
     pub is_suspect: bool,
     /// `ok`, `full` or `stalled`; a node takes new work only if its disk is ok
     pub disk: &'static str,
+    /// Size of the disk of a worker or storage node. Null until it has reported that
+    pub disk_bytes: Option<u64>,
+    /// The free part of that disk
+    pub disk_free_bytes: Option<u64>,
     /// Version of its program
     pub version: Option<String>,
     /// The installed build of a master, if another one runs
@@ -594,15 +608,31 @@ pub struct AccountShareJson {
     pub chunks_waiting: u64,
 }
 
-/// The parameters of a chunk
+/// The results of a job, with a row for each chunk
 #[derive(Clone, Debug, Serialize, JsonSchema)]
-#[schemars(rename = "TableRow")]
-pub struct TableRowJson {
-    /// Number of the chunk in the array
-    pub chunk: u64,
-    /// The value of each column, in the order of the table
-    #[schemars(with = "BTreeMap<String, String>")]
-    pub row: serde_json::Map<String, Value>,
+#[schemars(rename = "ResultTable")]
+pub struct ResultTableJson {
+    /// The columns, in order
+    pub columns: Vec<ResultColumnJson>,
+    /// Each row has a member for each column, which is null if it has no value. Parameters are
+    /// strings, and so are NaN, Infinity and integers of more than 64 bits
+    pub rows: Vec<serde_json::Map<String, Value>>,
+    /// With details: the chunk of each row. Otherwise empty
+    pub chunks: Vec<ChunkJson>,
+    /// Numbers of the chunks whose output cannot be read, so that their rows lack values
+    pub unreadable: Vec<u64>,
+    /// True if there are too many fields, so that some are only in last_line
+    pub lacks_fields: bool,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "ResultColumn")]
+pub struct ResultColumnJson {
+    /// Unique in the table
+    pub name: String,
+    /// chunk, parameter, field (of a last line that is a JSON object), state, exit_code, seconds,
+    /// memory_bytes or last_line
+    pub kind: &'static str,
 }
 
 macro_rules! into_value {

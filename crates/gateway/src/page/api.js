@@ -1,10 +1,13 @@
 // Sends requests to the gateway with the user's access token.
 //
 // The token is kept in this tab's session storage. Downloads and events are requested by the browser itself, which
-// cannot add the token, so `POST /session` also sets a cookie that allows reading only.
+// cannot add the token, so `POST /session` also sets a cookie that allows reading only. The page of `zg ui`
+// needs neither, because its token is part of every path.
 
 /** Converts a gateway path to a relative URL, because a proxy may serve the gateway under a prefix. */
 export const urlOf = (path) => path.replace(/^\//, '');
+
+export const isPersonal = /^\/[0-9a-f]{32}\/$/.test(location.pathname);
 
 const KEY = 'token';
 const dialog = document.querySelector('#access');
@@ -84,7 +87,7 @@ export async function request(method, path, options) {
   try {
     return await send(method, path, options);
   } catch (error) {
-    if (error.status !== 401) throw error;
+    if (error.status !== 401 || isPersonal) throw error;
     await askForToken();
     return request(method, path, options);
   }

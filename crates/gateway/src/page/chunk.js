@@ -118,6 +118,13 @@ function fileList(job, chunk) {
   ];
 }
 
+/** The parameters of the chunk with this index. */
+async function parametersOf(job, index, signal) {
+  const { columns, rows } = await getJson(`${jobPath(job.id)}/table?offset=${index}&count=1`, signal);
+  const names = columns.filter(({ kind }) => kind === 'parameter').map(({ name }) => name);
+  return Object.fromEntries(names.map((name) => [name, rows[0]?.[name]]));
+}
+
 /** Shows the result and log of chunk `number` in `main` and keeps them up to date; calls `onChange` with the chunk. */
 export async function showResult(main, job, number, signal, onChange = () => {}) {
   const numbers = numbersOf(job);
@@ -126,7 +133,7 @@ export async function showResult(main, job, number, signal, onChange = () => {})
   const after = index > 0 ? `&after=${numbers.number(index - 1)}` : '';
   const loadFirst = async (list) => (await getPage(`${jobPath(job.id)}/${list}?limit=1${after}`, signal)).rows[0];
 
-  const row = (job.spec?.table && (await loadFirst('rows'))?.row) ?? {};
+  const row = job.spec?.table ? await parametersOf(job, index, signal) : {};
   let chunk = await loadFirst('chunks');
   let [stream, hasChosen] = [firstStream(job, chunk), false];
   let reading = new AbortController();

@@ -1,23 +1,28 @@
 // The chunks of a job: their results, a wall of bricks, and a timeline.
 
-import { getPage, request, urlOf } from './api.js';
+import { request, urlOf } from './api.js';
 import { jobPath, numbersOf } from './chunk.js';
-import { html, pageLinks, render } from './element.js';
+import { errorBox, html, render } from './element.js';
 import { nodeNames, throttled } from './feed.js';
 import { results } from './results.js';
-import { count } from './text.js';
+import { count, plural } from './text.js';
 import { timeline } from './timeline.js';
 import { STATES, wall } from './wall.js';
 
 const { a, div, h2, p, section } = html;
 
-/** Number of chunks that are read with one request. */
-const PART_SIZE = 1000;
 /** Maximum number of chunks in the table and the plot. A larger job has several pages. */
-const CHUNKS_MAX = 5 * PART_SIZE;
+const CHUNKS_MAX = 5000;
 const TIMELINE_CHUNKS = 1000;
 /** Maximum number of links to failed chunks below the wall. */
 const FAILED_LINKS = 12;
+
+/** An integer that a float would round, such as a seed of 64 bits, becomes a text. */
+async function getExactJson(path, signal) {
+  const isRounded = (value, source) => typeof value === 'number' && !Number.isSafeInteger(value) && /^-?\d+$/.test(source);
+  const text = await (await request('GET', path, { signal })).text();
+  return JSON.parse(text, (_, value, context) => (isRounded(value, context?.source) ? context.source : value));
+}
 
 function failedLinks(states, numbers, link) {
   const found = [];
@@ -27,63 +32,83 @@ function failedLinks(states, numbers, link) {
   return links.length > 0 && p({ class: 'note' }, 'Failed:', links, found.length > FAILED_LINKS && ' …');
 }
 
-/** Shows the job's chunks in `main` and returns a function that updates them. */
-export async function showChunks(main, job, query, signal) {
+function tableNotes(job, answer, offset) {
+  const { total } = job.chunks;
+  const end = offset + answer.rows.length;
+  const turn = (to) => () => {
+    const [path, query] = location.hash.split('?');
+    const choices = new URLSearchParams(query);
+    choices.set('offset', to);
+    location.hash = `${path}?${choices}`;
+  };
+  const pageButton = (label, to) => html.button({ type: 'button', class: 'small', onclick: turn(to) }, label);
+  return [
+    answer.rows.length < total &&
+      p(
+        { class: 'note' },
+        `Sorting uses all chunks. The filter and the plot use these rows: ${count(offset + 1)} to ${count(end)} of ${count(total)}. `,
+        offset > 0 && [pageButton('First', 0), ' '],
+        end < total && pageButton('Next', end),
+      ),
+    answer.unreadable.length > 0 &&
+      p({ class: 'problem' }, `The output of ${plural(answer.unreadable.length, 'chunk')} cannot be read, so their rows lack values.`),
+    answer.lacks_fields && p({ class: 'note' }, 'The last lines have too many different fields, so some have no column.'),
+  ];
+}
+
+/** Shows the job's results in `top`, and its other views in `main`. Returns a function that updates them. */
+export async function showChunks(top, main, job, query, signal) {
   const numbers = numbersOf(job);
   const link = (number) => `#/jobs/${job.number}/${number}`;
-  const after = query.get('after');
-  const first = after === null ? 0 : numbers.index(Number(after)) + 1;
-  const end = Math.min(first + CHUNKS_MAX, job.chunks.total);
-  /** The index of the first chunk of each part. */
-  const starts = Array.from({ length: Math.ceil((end - first) / PART_SIZE) }, (_, part) => first + part * PART_SIZE);
-  const loadPart = async (list, start) => {
-    const from = start > 0 ? `&after=${numbers.number(start - 1)}` : '';
-    return (await getPage(`${jobPath(job.id)}/${list}?limit=${PART_SIZE}${from}`, signal)).rows;
-  };
+  const offset = Number(query.get('offset')) || 0;
   const nameOf = await nodeNames(signal);
-  const rows = job.spec?.table ? (await Promise.all(starts.map((start) => loadPart('rows', start)))).flat() : [];
 
   const bricks = wall(numbers, link, signal);
-  const list = results(Object.keys(rows[0]?.row ?? {}), query, link, nameOf);
-  const [failed, times] = [div(), div()];
-  const range = `The table and the plot cover chunks ${numbers.number(first)} to ${numbers.number(end - 1)}.`;
+  const list = results(query, link, nameOf, loadTable);
+  const [notes, failed, times] = [div(), div(), div()];
   const download = a({ class: 'button', href: urlOf(`${jobPath(job.id)}/results`) }, 'Download all files');
+  top.append(h2({ class: 'unseen' }, 'Results'), notes, list.element);
   main.append(
-    section(h2('Chunks'), bricks.element, failed),
+    section(div({ class: 'head' }, h2('Chunks'), download), bricks.element, failed),
     section(h2('Timeline'), times),
-    section(
-      { id: 'results' },
-      div({ class: 'head' }, h2('Results'), download),
-      end - first < job.chunks.total && p({ class: 'note' }, range),
-      list.element,
-      pageLinks(`jobs/${job.number}`, after, end < job.chunks.total && `${numbers.number(end - 1)}`),
-    ),
   );
 
-  let states = null;
-  const loadWall = async () => {
+  async function loadWall() {
     const response = await request('GET', `${jobPath(job.id)}/states`, { signal });
-    states = new Uint8Array(await response.arrayBuffer());
+    const states = new Uint8Array(await response.arrayBuffer());
     bricks.show(states);
     render(failed, failedLinks(states, numbers, link));
-  };
-  /** The chunks of each part, by its start. */
-  const parts = new Map();
-  const isCurrent = (start) =>
-    parts.get(start)?.every(({ state, outputs }, at) => outputs && state !== 'running' && state === STATES[states[start + at]]);
-  const loadChunks = async () => {
-    for (const start of starts) if (!isCurrent(start)) parts.set(start, await loadPart('chunks', start));
-    const chunks = [...parts.values()].flat().map((chunk, at) => ({ ...chunk, row: rows[at]?.row ?? {} }));
-    list.show(chunks);
-    const drawn = chunks.slice(0, TIMELINE_CHUNKS);
-    const note = `Showing ${count(drawn.length)} chunks, from chunk ${numbers.number(first)}.`;
+  }
+
+  /** The number of the newest request for the table. The answer to an older one may have another order. */
+  let newest = 0;
+  async function loadTable() {
+    const own = ++newest;
+    const wanted = new URLSearchParams({ details: 1, offset, count: CHUNKS_MAX, ...list.sorting() });
+    let answer;
+    try {
+      answer = await getExactJson(`${jobPath(job.id)}/table?${wanted}`, signal);
+    } catch (error) {
+      if (error.name === 'AbortError') throw error;
+      // The address may name a column that this job does not have.
+      if (error.status !== 400 || !wanted.has('sort')) return render(notes, errorBox(error));
+      list.unsort();
+      return loadTable();
+    }
+    if (own !== newest) return;
+
+    render(notes, tableNotes(job, answer, offset));
+    list.show(answer, job.chunks.total);
+    const drawn = answer.chunks.toSorted((one, other) => one.chunk - other.chunk).slice(0, TIMELINE_CHUNKS);
+    const note = `Showing ${count(drawn.length)} of the chunks in the table.`;
     const open = (number) => (location.hash = link(number));
     render(times, drawn.length < job.chunks.total && p({ class: 'note' }, note), timeline(drawn, nameOf, open));
-  };
-  await Promise.all([loadWall(), loadChunks()]);
-  const updateChunks = throttled(loadChunks, 2000);
+  }
+
+  await Promise.all([loadWall(), loadTable()]);
+  const updateTable = throttled(loadTable, 2000);
   return throttled(async () => {
     await loadWall();
-    updateChunks();
+    updateTable();
   });
 }

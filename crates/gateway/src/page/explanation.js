@@ -4,10 +4,12 @@ import { getJson, request } from './api.js';
 import { jobPath } from './chunk.js';
 import { html, render } from './element.js';
 import { isPython } from './jobs.js';
-import { count, duration, plural } from './text.js';
+import { count, duration, pairTexts, plural } from './text.js';
 
-const { a, b, code, div, h2, p, pre, span } = html;
+const { a, b, code, details, div, h2, p, pre, span, summary } = html;
 
+/** Number of groups of failures that are not folded away. */
+const GROUPS_SHOWN = 2;
 /** Number of failed chunks of a Python job whose tracebacks are shown. */
 const TRACEBACKS_MAX = 5;
 /** Number of bytes shown from the end of each one's standard error. */
@@ -39,13 +41,29 @@ function reasonBox(job, explanation) {
 
 const chunkLink = (job, chunk) => a({ href: `#/jobs/${job.number}/${chunk}` }, `Chunk ${chunk}`);
 
-const failureBox = (job, { cause, count: number, chunk, stderr_line: line, only_worker: worker }) =>
-  p(
-    { class: 'problem' },
-    b(`${plural(number, 'chunk')} failed with ${cause}`),
+function failureLine(job, group, isEstimate) {
+  const { cause, count: number, message, shared, chunk, stderr_line: line, only_worker: worker } = group;
+  const parameters = pairTexts(shared).join(' ');
+  return p(
+    b(isEstimate && 'about ', count(number), message ? ' × ' : ` failed with ${cause}`),
+    message && code(message),
+    parameters && [', all with ', b(parameters)],
     worker && `, all on ${worker}`,
-    span({ class: 'hint' }, chunkLink(job, chunk), line && [': ', code(line)]),
+    span({ class: 'quiet' }, ' ', message && `${cause}, `, 'e.g. ', chunkLink(job, chunk), !message && line && [': ', code(line)]),
   );
+}
+
+/** The failures of a job, the commonest first. The rare ones are folded away, so that the results stay in sight. */
+export function failureBox(job, groups, sampled, isOpen) {
+  const lines = groups.map((group) => failureLine(job, group, sampled !== null));
+  const rare = lines.slice(GROUPS_SHOWN);
+  return div(
+    { class: 'problem failures' },
+    lines.slice(0, GROUPS_SHOWN),
+    rare.length > 0 && details({ open: isOpen }, summary(plural(rare.length, 'rarer error')), rare),
+    sampled !== null && p({ class: 'quiet' }, `From a sample of ${count(sampled)} of the ${count(job.chunks.failed)} failed chunks.`),
+  );
+}
 
 /** Returns the first chunks that exited with an error, each with the end of its standard error. */
 async function loadTracebacks(job, signal) {
@@ -85,7 +103,7 @@ export async function explain(parent, job, signal) {
   render(
     parent,
     hasReason && explanation.detail && reasonBox(job, explanation),
-    failures.map((failure) => failureBox(job, failure)),
+    failures.length > 0 && failureBox(job, failures, explanation.failures_sampled, parent.querySelector('details')?.open),
     tracebacks.length > 0 && failedCalls(job, tracebacks),
   );
 }

@@ -1,15 +1,18 @@
 // The jobs of a graph: a drawing of their dependencies, and a list.
 
-import { getPage } from './api.js';
+import { getJson, getPage } from './api.js';
 import { html, render, svg } from './element.js';
+import { failureBox } from './explanation.js';
 import { feed, throttled } from './feed.js';
 import { completedChunks, jobTable, watchReasons } from './jobs.js';
 import { count } from './text.js';
 
-const { div, h2, p, section } = html;
+const { a, div, h2, p, section } = html;
 
 /** Maximum number of jobs to draw and list. */
 const JOBS_MAX = 1000;
+/** Number of failed jobs whose commonest error is shown. */
+const ERRORS_MAX = 3;
 /** Width and height of a job's box, and the spacing of columns and rows, in pixels. */
 const [WIDTH, HEIGHT, COLUMN, ROW] = [170, 30, 230, 38];
 /** Number of characters that fit into a box. */
@@ -64,8 +67,19 @@ function drawing(jobs) {
   return svg.svg({ width, height, role: 'group', 'aria-label': 'The jobs and their dependencies' }, lines, places.map(box));
 }
 
-/** Shows the jobs of `graph` in `main`, and keeps them up to date. */
-export async function showGraph(main, graph, signal) {
+/** The errors of the first jobs that have failed chunks. */
+async function errorsOf(jobs, signal) {
+  const boxOf = async (job) => {
+    const { failures, failures_sampled: sampled } = await getJson(`/api/v1/jobs/${job.id}/explain`, signal);
+    const box = failureBox(job, failures.slice(0, 1), sampled);
+    box.prepend(a({ href: `#/jobs/${job.number}` }, `Job ${job.number} ${job.name}`));
+    return box;
+  };
+  return Promise.all(jobs.filter(({ chunks }) => chunks.failed > 0).slice(0, ERRORS_MAX).map(boxOf));
+}
+
+/** Shows the jobs of `graph` in `main` and their errors in `errors`, and keeps them up to date. */
+export async function showGraph(main, errors, graph, signal) {
   const [picture, list] = [div({ class: 'graph' }), div()];
   main.append(section(h2('Graph'), picture), section(h2('Jobs'), list));
   const limit = Math.min(graph.jobs, JOBS_MAX);
@@ -79,6 +93,7 @@ export async function showGraph(main, graph, signal) {
     jobs = rows.filter((job) => job.graph === graph.number);
     if (jobs.length) render(picture, drawing(jobs));
     drawList();
+    render(errors, await errorsOf(jobs, signal));
   };
   const reload = throttled(load);
   feed.addEventListener('job', ({ detail }) => detail.graph === graph.number && reload(), { signal });

@@ -94,20 +94,30 @@ function usageText({ usage }) {
   ]);
 }
 
-/** `task` is the number of the task that the job runs, if any. */
-function facts(job, task) {
-  const { chunks, spec } = job;
-  const done = completedChunks(job);
-  const isGraph = job.jobs !== null;
+/** What the job runs, and how far it is. */
+function progress(job) {
+  const { chunks } = job;
   const counts = STATES.filter((word) => chunks[word]).map((word) =>
     span(span({ class: `key ${word}` }), `${count(chunks[word])} ${word}`),
   );
+  // The jobs of a graph may take very different times.
+  const done = completedChunks(job);
+  const hasEstimate = job.jobs === null && job.exit === null && job.started_at && done > 0;
+  const left = hasEstimate && duration((elapsed(job.started_at) * (chunks.total - done)) / done);
+  return [
+    job.jobs === null && commandLine(job),
+    progressBar(job),
+    p({ class: 'counts' }, counts, left && span({ class: 'quiet' }, `Estimated time left ${left}`)),
+  ];
+}
+
+/** `task` is the number of the task that the job runs, if any. */
+function facts(job, task) {
+  const { chunks, spec } = job;
+  const isGraph = job.jobs !== null;
   // The view of a single chunk names the file in place of its log.
   const file = (path) => path && chunks.total > 1 && code(filledPath(path, { JOB: job.number }));
   return [
-    !isGraph && commandLine(job),
-    progressBar(job),
-    p({ class: 'counts' }, counts),
     definitions([
       ['Owner', accountName(job.owner)],
       ['Project', job.project],
@@ -123,10 +133,6 @@ function facts(job, task) {
       [
         job.finished_at ? 'Duration' : 'Running for',
         job.started_at && duration(elapsed(job.started_at, job.finished_at)),
-      ],
-      [
-        'Estimated time left',
-        job.exit === null && job.started_at && done > 0 && duration((elapsed(job.started_at) * (chunks.total - done)) / done),
       ],
       ['Output file', file(spec?.stdout)],
       ['Error file', spec?.stderr !== spec?.stdout && file(spec?.stderr)],
@@ -179,13 +185,15 @@ export async function open(main, { parts, query, signal }) {
   let updateChunks = null;
   /** The chunk counts at the last update of the chunks. */
   let counts = JSON.stringify(job.chunks);
-  const [top, why, about, inputs] = [div({ class: 'head' }), div(), div(), div()];
-  main.append(top, why, about, inputs);
+  const [top, why, state, about, inputs] = [div({ class: 'head' }), div(), div(), div(), div()];
+  const table = div({ id: 'results' });
+  main.append(top, why, state, table, about, inputs);
   const isGraph = job.jobs !== null;
   const explained = Promise.withResolvers();
   const explainAgain = throttled(() => isGraph || explain(why, job, signal).finally(explained.resolve), 2000);
   const draw = () => {
     render(top, head(job));
+    render(state, progress(job));
     render(about, facts(job, run?.task_id));
     // The progress shows in the tab's title, too.
     const percent = Math.floor((100 * completedChunks(job)) / job.chunks.total);
@@ -205,6 +213,7 @@ export async function open(main, { parts, query, signal }) {
   if (isGraph) feed.addEventListener('job', ({ detail }) => detail.graph === job.number && load(), { signal });
   feed.addEventListener('jobs', () => job.exit === null && load(), { signal });
   feed.addEventListener('refresh', load, { signal });
+  feed.addEventListener('refresh', () => updateChunks?.(), { signal });
   const onStatus = () => {
     if (job.exit !== null) return;
     draw();
@@ -214,13 +223,13 @@ export async function open(main, { parts, query, signal }) {
   feed.addEventListener('status', onStatus, { signal });
 
   draw();
-  if (isGraph) return showGraph(main, job, signal);
+  if (isGraph) return showGraph(main, why, job, signal);
   explainAgain();
   setTimeout(explained.resolve, EXPLANATION_WAIT_MS);
   await explained.promise;
   attempt(() => showInputs(inputs, job, signal));
   // A job of one chunk shows its log at once.
   if (job.chunks.total === 1) return showResult(main, job, numbersOf(job).number(0), signal);
-  updateChunks = await showChunks(main, job, query, signal);
+  updateChunks = await showChunks(table, main, job, query, signal);
   onJob(job);
 }

@@ -121,14 +121,14 @@ function matcher(text, state) {
 
 /**
  * Finds the newest `countMax` jobs that match, older than job `before` (0 = all). Calls `onPage` with those found so far, the
- * count of jobs searched, and whether there are more.
+ * count of jobs searched, and whether there are more. `more` has further parameters of the request.
  */
-async function find(matches, before, countMax, signal, onPage = () => {}) {
+async function find(matches, before, countMax, signal, onPage = () => {}, more = '') {
   const found = [];
   let [searched, next, limit] = [0, before, countMax];
   do {
     const after = next ? `&after=${next}` : '';
-    const page = await getPage(`/api/v1/jobs?last=1&limit=${limit}${after}`, signal);
+    const page = await getPage(`/api/v1/jobs?last=1&limit=${limit}${after}${more}`, signal);
     [next, limit] = [page.next, SEARCHED_ROWS];
     searched += page.rows.length;
     found.push(...page.rows.filter(matches));
@@ -137,8 +137,8 @@ async function find(matches, before, countMax, signal, onPage = () => {}) {
   return { jobs: found.slice(0, countMax), hasMore: Boolean(next) || found.length > countMax };
 }
 
-/** The newest jobs and graphs. */
-export const newestJobs = async (countMax, signal) => (await find(matcher(''), 0, countMax, signal)).jobs;
+/** The newest jobs and graphs of the caller's account. */
+export const myJobs = async (countMax, signal) => (await find(matcher(''), 0, countMax, signal, undefined, '&mine=1')).jobs;
 
 export async function open(main, { query, signal }) {
   let before = Number(query.get('before')) || 0;

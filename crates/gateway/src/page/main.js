@@ -3,9 +3,9 @@
 // Each view is a module with `open(main, { parts, query, signal })`, which fills `main` and returns when there is something
 // to show. `signal` aborts when the user leaves the view.
 
-import { caller, loadCaller, mayWrite, signIn, signOut } from './api.js';
+import { caller, getJson, isPersonal, loadCaller, mayWrite, signIn, signOut } from './api.js';
 import { errorBox, html, notify } from './element.js';
-import { beforeEvents, connect, feed } from './feed.js';
+import { beforeEvents, connect, feed, throttled } from './feed.js';
 import './history.js';
 import { accountName, ago, elapsed } from './text.js';
 
@@ -21,6 +21,11 @@ const VIEWS = {
 };
 /** Views by the key that follows `g`. */
 const SHORTCUTS = { o: '', j: 'jobs', n: 'nodes', r: 'run', f: 'files', t: 'tasks', l: 'ledger' };
+/** The views that stay out of the menu until one of their lists has an entry. */
+const RARE_VIEWS = {
+  tasks: ['/task/'],
+  ledger: ['protocols', 'market/workers', 'market/agreements', 'reservations'].map((list) => `/api/v1/${list}`),
+};
 const THEME = 'theme';
 const prefersDark = matchMedia('(prefers-color-scheme: dark)');
 
@@ -36,6 +41,15 @@ function moduleOf([name, id, chunk]) {
 function showCaller() {
   document.querySelector('#caller').textContent = accountName(caller.account) + (mayWrite() ? '' : ', read only');
   document.querySelector('#run').hidden = !mayWrite();
+}
+
+async function showUsedViews() {
+  for (const [name, lists] of Object.entries(RARE_VIEWS)) {
+    const link = document.querySelector(`nav.places a[href='#/${name}']`);
+    if (!link.hidden) continue;
+    const entries = await Promise.all(lists.map((list) => getJson(`${list}?limit=1`)));
+    if (entries.flat().length > 0) link.hidden = false;
+  }
 }
 
 const showView = () => beforeEvents(openView());
@@ -66,12 +80,10 @@ async function openView() {
   for (const link of document.querySelectorAll('nav.places a')) {
     const isCurrent = link.hash.slice(2) === parts[0];
     link.ariaCurrent = isCurrent ? 'page' : null;
+    link.hidden &&= !isCurrent;
   }
   (main.querySelector('[data-first]') ?? main).focus({ preventScroll: true });
-  // After paging through a list within a view, scroll to the list rather than to the top.
-  const list = query?.startsWith('after=') && main.querySelector('#results');
-  if (list && !scrollPositions.has(location.hash)) list.scrollIntoView();
-  else if (shown !== location.hash) scrollTo(0, scrollPositions.get(location.hash) ?? 0);
+  if (shown !== location.hash) scrollTo(0, scrollPositions.get(location.hash) ?? 0);
   shown = location.hash;
 }
 
@@ -125,8 +137,12 @@ prefersDark.addEventListener('change', applyTheme);
 document.querySelector('#switch-theme').onclick = switchTheme;
 document.querySelector('#show-help').onclick = showHelp;
 document.querySelector('#sign-out').onclick = signOut;
+document.querySelector('#sign-out').hidden = isPersonal;
+const updateMenu = throttled(showUsedViews, 5000);
+for (const kind of ['ledger', 'refresh']) feed.addEventListener(kind, updateMenu);
 document.addEventListener('keydown', onKey);
 addEventListener('hashchange', ({ oldURL }) => {
+  document.querySelector('#help').close();
   // An address with a token starts a new session.
   if (location.hash.startsWith('#token=')) return location.reload();
   // A view may have added the user's choices to its address.

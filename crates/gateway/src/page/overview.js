@@ -1,11 +1,13 @@
-// The cluster as a ziggurat: a terrace per role, a brick per node, and in each worker's brick a light per CPU.
+// The caller's jobs, how full the cluster is, and the cluster as a ziggurat:
+// a terrace per role, a brick per node, and in each worker's brick a light per CPU.
 
-import { html, oncePerFrame, render } from './element.js';
+import { caller } from './api.js';
+import { html, oncePerFrame, render, stretched, svg } from './element.js';
 import { beforeEvents, currentStatus, feed, throttled } from './feed.js';
 import { plot, rate } from './history.js';
-import { insertJob, jobTable, newestJobs, watchReasons } from './jobs.js';
+import { insertJob, jobTable, myJobs, watchReasons } from './jobs.js';
 import { shareTable, watchShares } from './shares.js';
-import { count, plural } from './text.js';
+import { count, plural, size } from './text.js';
 
 const { a, b, div, h1, h2, i, li, p, section, small, span, strong, ul } = html;
 
@@ -18,7 +20,7 @@ const TERRACES = [
 /** Sorts `worker10` after `worker9`. */
 export const byName = (one, other) => one.name.localeCompare(other.name, 'en', { numeric: true });
 
-const JOBS_SHOWN = 8;
+const JOBS_SHOWN = 6;
 /** For a worker with more CPUs, each light stands for several. */
 const LIGHTS_MAX = 16;
 
@@ -76,10 +78,40 @@ function warnings(status) {
   ].filter(Boolean);
 }
 
-/** Sums the workers' own counts, because these also include very short chunks. */
-const runningChunks = (nodes) => nodes.reduce((sum, { chunks_running: running }) => sum + running, 0);
+/** How much of something is taken, as a number and a bar. */
+function gauge(label, used, total, format, note) {
+  const bar = svg.rect({ class: 'running', width: Math.min((100 * used) / total, 100).toFixed(1), height: 1 });
+  return div(
+    h2({ class: 'label' }, label),
+    p(strong(format(used)), ` of ${format(total)}`),
+    svg.svg({ ...stretched(100, 1, `${label} in use`), class: 'bar' }, bar),
+    note && small(note),
+  );
+}
 
-const figure = (value, label, kind) => div({ class: kind }, strong(value), span(label));
+/** Several nodes may share a disk, so a sum could count it twice. */
+function fullestDisk(label, nodes) {
+  const measured = nodes.filter((node) => node.disk_bytes);
+  const [node] = measured.sort((one, other) => one.disk_free_bytes - other.disk_free_bytes);
+  const note = node && `${size(node.disk_free_bytes)} free on ${node.full_name}${measured.length > 1 ? ', the fullest' : ''}`;
+  return node && gauge(label, node.disk_bytes - node.disk_free_bytes, node.disk_bytes, size, note);
+}
+
+function gauges(status, nodes) {
+  const alive = (role) => nodes.filter((node) => node.role === role && node.state !== 'lost');
+  const sum = (of) => alive('worker').reduce((total, node) => total + of(node), 0);
+  const [cpus, gpus] = [sum((node) => node.cpus), sum((node) => node.gpus)];
+  // The workers' own counts include very short chunks. Chunks without a memory limit hold none, but use some.
+  const chunks = `${plural(sum((node) => node.chunks_running), 'chunk')} running, ${count(status.chunks.waiting)} waiting`;
+  const memory = sum((node) => Math.max(node.held.memory_bytes, node.load?.memory_bytes ?? 0));
+  return [
+    cpus > 0 && gauge('CPUs', sum((node) => node.held.cpus), cpus, count, chunks),
+    gpus > 0 && gauge('GPUs', sum((node) => node.held.gpus), gpus, count),
+    cpus > 0 && gauge('Memory', memory, sum((node) => node.memory_bytes), size),
+    fullestDisk('Disk of storage', alive('storage')),
+    fullestDisk('Disk of workers', alive('worker')),
+  ];
+}
 
 function rateText() {
   const chunks = rate();
@@ -87,36 +119,28 @@ function rateText() {
 }
 
 export async function open(main, { signal }) {
-  const [figures, terraces, plots, shares, jobs] = [div(), div(), div(), div(), div()];
+  const [problems, jobs, capacity, terraces, plots, shares] = [div(), div(), div({ class: 'gauges' }), div(), div(), div()];
   main.append(
     h1({ class: 'unseen' }, 'Overview'),
-    figures,
+    problems,
+    div({ class: 'head' }, h2('My jobs'), a({ href: '#/jobs' }, 'All jobs')),
+    jobs,
+    capacity,
     div(
       { class: 'two' },
       section({ 'aria-label': 'Nodes' }, terraces, p({ class: 'pages' }, a({ href: '#/nodes' }, 'All nodes'))),
       section({ 'aria-label': 'Recent activity' }, plots),
     ),
     shares,
-    section(div({ class: 'head' }, h2('Recent jobs'), a({ href: '#/jobs' }, 'All jobs')), jobs),
   );
 
   const draw = ({ status, nodes }) => {
-    render(
-      figures,
-      warnings(status).map((warning) => p({ class: 'problem' }, warning)),
-      div(
-        { class: 'figures' },
-        figure(rateText(), 'chunks per second'),
-        figure(count(runningChunks(nodes)), 'chunks running', 'running'),
-        figure(count(status.chunks.waiting), 'chunks waiting'),
-        figure(`${count(status.jobs.live)} / ${count(status.jobs.total)}`, 'active / all jobs'),
-        figure(count(status.files), 'stored files'),
-      ),
-    );
+    render(problems, warnings(status).map((warning) => p({ class: 'problem' }, warning)));
+    render(capacity, gauges(status, nodes));
     render(terraces, ziggurat(nodes));
     render(
       plots,
-      h2({ class: 'label' }, 'Chunks completed per second'),
+      h2({ class: 'label' }, `Chunks completed per second: ${rateText()}`),
       plot('Chunks completed per second in the last five minutes', [['rate', 'finished']]),
       h2({ class: 'label' }, span({ class: 'key waiting' }), 'waiting ', span({ class: 'key running' }), 'running'),
       plot('Chunks waiting and running in the last five minutes', [
@@ -125,17 +149,18 @@ export async function open(main, { signal }) {
       ]),
     );
   };
-  let newest = await newestJobs(JOBS_SHOWN, signal);
+  let newest = await myJobs(JOBS_SHOWN, signal);
   const drawJobs = () => render(jobs, jobTable(newest));
   const drawJobsSoon = oncePerFrame(drawJobs);
   const reload = throttled(async () => {
-    newest = await beforeEvents(newestJobs(JOBS_SHOWN, signal));
+    newest = await beforeEvents(myJobs(JOBS_SHOWN, signal));
     drawJobsSoon();
   });
-  const onJobs = (changed) => {
+  const onJobs = (all) => {
+    const changed = all.filter(({ owner }) => owner === caller.account);
     // A graph's progress depends on its jobs, so reload when one of them changes.
     if (changed.some(({ graph }) => graph !== null)) return reload();
-    for (const job of changed) if (job.number >= (newest.at(-1)?.number ?? 0)) insertJob(newest, job);
+    for (const job of changed) insertJob(newest, job);
     newest.length = Math.min(newest.length, JOBS_SHOWN);
     drawJobsSoon();
   };

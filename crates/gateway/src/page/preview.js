@@ -17,6 +17,8 @@ const urlOf = ({ name, file }) => downloadUrl(file, baseName(name));
 
 export const isPicture = ({ name, file }) => Boolean(file) && PICTURE.test(name);
 
+export const thumbnail = (output) => img({ src: urlOf(output), alt: output.name, title: output.name, loading: 'lazy' });
+
 /** The pictures among `outputs`, side by side. */
 export function gallery(outputs) {
   const picture = (output) =>

@@ -1,140 +1,190 @@
-// The chunks of a job with their parameters: a table that can be sorted and filtered, and a plot of the same chunks.
+// The table of a job's results, which can be sorted and filtered, and a plot of the same chunks.
 //
-// The user's choices are kept in the page's address, so that a reload or a link shows the same.
+// The gateway computes and sorts the table. The user's choices are kept in the page's address, so that a reload or a link
+// shows the same.
 
-import { exitText, outputsOf, pieceLength } from './chunk.js';
-import { html, placeholder, render, table } from './element.js';
+import { exitText, outputsOf } from './chunk.js';
+import { attempt, html, placeholder, render, table } from './element.js';
 import { stateLabel, timeAgo } from './jobs.js';
-import { gallery } from './preview.js';
+import { isPicture, thumbnail } from './preview.js';
 import { scatter } from './scatter.js';
-import { compare, count, duration, elapsed, plural, size, words } from './text.js';
+import { compare, count, duration, elapsed, isNumber, plural, shortNumber, size, words } from './text.js';
 
-const { a, button, div, input, label, option, p, search, select, span, th } = html;
+const { a, b, button, code, div, input, label, li, option, p, search, select, span, th, ul } = html;
 
 /** Number of rows shown at first, and added by each click on “Show more”. */
 const ROWS = 100;
+const THUMBNAILS_MAX = 3;
+/** Number of fields whose lowest and highest values are named above the table. */
+const EXTREMES_MAX = 3;
 
-// A column has a unique `key`, a `title`, the `value` of a chunk for sorting, and optionally another `cell` to show.
+// A row is a chunk with its `cells`. A column has a `name`, which the gateway can sort by, a `title`, the `value` of a row,
+// and optionally another `cell` to show.
 
-const measure = (key, title, value, format) => ({
-  key,
-  title,
-  value,
-  format,
-  cell: (chunk) => value(chunk) !== null && format(value(chunk)),
-  kind: 'number',
-});
+const cellText = (value) => (typeof value === 'object' ? JSON.stringify(value) : `${value}`);
 
-const MEASURES = [
-  measure('duration', 'Duration', (chunk) => chunk.started_at && elapsed(chunk.started_at, chunk.finished_at), duration),
-  measure('cpu', 'CPU time', (chunk) => chunk.cpu_us && chunk.cpu_us / 1e6, duration),
-  measure('memory', 'Memory', (chunk) => chunk.max_rss_bytes ?? chunk.load?.memory_bytes ?? null, size),
+function fieldCell(value) {
+  if (typeof value !== 'number') return cellText(value);
+  return span({ title: `${value}` }, shortNumber(value));
+}
+
+const stateCell = (row) => [
+  stateLabel(row.state),
+  row.state === 'failed' && span({ class: 'quiet' }, ` ${exitText(row)}`),
+  row.attempt > 1 && span({ class: 'quiet' }, ` attempt ${row.attempt}`),
 ];
 
-const parameter = (name) => ({ key: `{${name}}`, title: name, value: ({ row }) => row[name], kind: 'parameter' });
-
-const startOf = (chunk) => chunk.started_at;
-const logLength = ({ stdout, stderr }) => pieceLength(stdout) + pieceLength(stderr);
-
-function outputCell(chunk) {
+function filesCell(row, link) {
   // `outputs` is null while storage cannot list them.
-  const files = chunk.outputs ? outputsOf(chunk).length > 0 && plural(outputsOf(chunk).length, 'file') : 'files';
-  return [logLength(chunk) > 0 && size(logLength(chunk)), files].filter(Boolean).join(', ');
+  if (!row.outputs) return 'files';
+  const outputs = outputsOf(row);
+  const pictures = outputs.filter(isPicture).slice(0, THUMBNAILS_MAX);
+  const others = outputs.length - pictures.length;
+  return a({ href: link(row.chunk), tabindex: -1 }, pictures.map(thumbnail), others > 0 && plural(others, 'file'));
 }
 
-const stateCell = ({ state, attempt }) => [stateLabel(state), attempt > 1 && span({ class: 'quiet' }, ` attempt ${attempt}`)];
+/** The columns of the gateway's table, as this page shows them. */
+function shownColumns(columns, link, nameOf) {
+  const ofKind = (kind) => columns.filter((column) => column.kind === kind);
+  const made = ({ name, kind }, more) => ({ name, kind, title: name, value: ({ cells }) => cells[name], ...more });
+  const own = (kind, title, more) => made(ofKind(kind)[0], { title, ...more });
+  const measure = (kind, title, format, soFar) => {
+    const column = own(kind, title, { format, class: 'number' });
+    const cell = (row) => column.value(row) ?? soFar(row);
+    return { ...column, cell: (row) => isNumber(cell(row)) && format(cell(row)) };
+  };
+  const field = (column) =>
+    made(column, { class: 'field', cell: ({ cells }) => cells[column.name] !== null && fieldCell(cells[column.name]) });
+  const lastLine = own('last_line', 'Last line', { class: 'line' });
+  const hasFields = (row) => ofKind('field').some(({ name }) => row.cells[name] !== null);
+  const hasOutputs = (row) => !row.outputs || outputsOf(row).length > 0;
 
-const outcomeColumns = (nameOf) => [
-  { key: 'state', title: 'State', value: ({ state }) => state, cell: stateCell },
-  { key: 'exit', title: 'Exit', value: (chunk) => exitText(chunk) || null, kind: 'number' },
-  { key: 'node', title: 'Node', value: ({ node }) => node && nameOf(node) },
-  { key: 'start', title: 'Started', value: startOf, cell: (chunk) => timeAgo(startOf(chunk)), kind: 'number' },
-  ...MEASURES,
-  { key: 'output', title: 'Output', value: logLength, cell: outputCell, kind: 'number' },
-];
+  return [
+    own('chunk', 'Chunk', { class: 'number', cell: ({ chunk }) => a({ href: link(chunk) }, `${chunk}`) }),
+    ...ofKind('parameter').map((column) => made(column, { class: 'parameter' })),
+    ...ofKind('field').map(field),
+    { title: 'Files', class: 'pictures', cell: (row) => hasOutputs(row) && filesCell(row, link) },
+    own('state', 'State', { cell: stateCell, class: 'outcome' }),
+    measure('seconds', 'Duration', duration, (row) => row.started_at && elapsed(row.started_at, row.finished_at)),
+    measure('memory_bytes', 'Memory', size, (row) => row.load?.memory_bytes),
+    { ...lastLine, cell: (row) => !hasFields(row) && lastLine.value(row) && code({ title: lastLine.value(row) }, lastLine.value(row)) },
+    { title: 'Node', cell: ({ node }) => node && nameOf(node), class: 'outcome' },
+    { title: 'Started', cell: (row) => timeAgo(row.started_at), class: 'number' },
+  ];
+}
 
-/** Returns a test for one word of a filter: a comparison such as `lr<0.1`, or text that the chunk's row contains. */
-function condition(word, parameters, nameOf) {
+/** Returns a test for one word of a filter: a comparison such as `lr<0.1`, or text that the row contains. */
+function condition(word, columns, nameOf) {
   const [, name, sign, wanted] = /^(.+?)(<=|>=|[<=>])(.*)$/.exec(word) ?? [];
-  const column = parameters.find(({ title }) => title === name);
-  if (column) {
-    return (chunk) => {
-      const order = compare(column.value(chunk), wanted);
-      return sign.includes(order < 0 ? '<' : order > 0 ? '>' : '=');
-    };
+  const column = name && columns.find((it) => it.name === name);
+  if (!column) {
+    const texts = (row) => [...Object.values(row.cells).filter((it) => it !== null).map(cellText), nameOf(row.node)];
+    return (row) => texts(row).some((text) => text.toLowerCase().includes(word.toLowerCase()));
   }
-  return ({ row, state, node }) =>
-    [...Object.values(row), state, nameOf(node)].some((text) => text.toLowerCase().includes(word.toLowerCase()));
+  return (row) => {
+    const value = column.value(row);
+    // NaN is neither above nor below a number.
+    if (value === null || (isNumber(wanted) && !isNumber(value))) return false;
+    const order = compare(cellText(value), wanted);
+    return sign.includes(order < 0 ? '<' : order > 0 ? '>' : '=');
+  };
 }
 
-/** Sorts chunks by a column. Those without a value come last in both directions. */
-function sorted(chunks, column, isDescending) {
-  const entries = chunks.map((chunk) => ({ chunk, value: column.value(chunk) }));
-  const known = entries.filter(({ value }) => value !== null);
-  known.sort((one, other) => (isDescending ? -1 : 1) * compare(one.value, other.value));
-  return [...known, ...entries.filter(({ value }) => value === null)].map(({ chunk }) => chunk);
+/** A value that has a place on an axis, as text; otherwise null. */
+function plotted(column, row) {
+  const value = column.value(row);
+  return value === null || /^-?(NaN|Infinity)$/.test(value) ? null : cellText(value);
 }
 
-function columnChoice(columns, key) {
-  return select(columns.map((column) => option({ value: column.key, selected: column.key === key }, column.title)));
+/** True if the column has numbers, and no other values that could be plotted. */
+function isNumeric(column, rows) {
+  const values = rows.map((row) => plotted(column, row)).filter((value) => value !== null);
+  return values.length > 0 && values.every(isNumber);
 }
 
-/** `names` are the job's parameters. `link` returns the address of a chunk's view, and `nameOf` the name of a node. */
-export function results(names, query, link, nameOf) {
-  const parameters = names.map(parameter);
-  const numberCell = ({ chunk }) => a({ href: link(chunk) }, `${chunk}`);
-  const number = { key: 'chunk', title: 'Chunk', value: ({ chunk }) => `${chunk}`, cell: numberCell, kind: 'number' };
-  const columns = [number, ...parameters, ...outcomeColumns(nameOf)];
-  const axes = [...parameters, number];
+/** The finished chunks with the lowest and the highest value of a field. Which one is better, only the user knows. */
+function extremes(field, parameters, rows, link) {
+  const valued = rows.filter((row) => row.state === 'finished' && plotted(field, row) !== null);
+  const valueOf = (row) => Number(field.value(row));
+  const named = (word, sign) => {
+    const row = valued.reduce((best, other) => (sign * valueOf(other) < sign * valueOf(best) ? other : best));
+    const where = parameters.map(({ name, value }) => `${name}=${value(row)}`).join(' ') || `chunk ${row.chunk}`;
+    return span(`${word} `, b(shortNumber(valueOf(row))), ' at ', a({ href: link(row.chunk) }, where));
+  };
+  return new Set(valued.map(valueOf)).size > 1 && li(b(field.name), named('lowest', 1), named('highest', -1));
+}
 
-  let chunks = [];
+/**
+ * `link` returns the address of a chunk's view, and `nameOf` the name of a node. `reload` reads the table again, in the
+ * order that `sorting` returns.
+ */
+export function results(query, link, nameOf, reload) {
+  const choices = Object.fromEntries(['sort', 'descending', 'x', 'y'].map((name) => [name, query.get(name)]));
+  let columns = [];
+  let rows = [];
+  let isWhole = true;
   let rowsMax = ROWS;
-  let order = columns.find(({ key }) => key === query.get('sort')) ?? number;
-  let isDescending = query.has('descending');
-  const filter = input({
-    type: 'search',
-    'aria-label': 'Filter chunks',
-    placeholder: names.length ? `Filter: failed ${names[0]}=…` : 'Filter by state or node',
-    value: query.get('filter') ?? '',
-  });
-  const [yChoice, xChoice] = [columnChoice(MEASURES, query.get('y')), columnChoice(axes, query.get('x'))];
-  const [matches, plot, pictures, list] = [span({ class: 'quiet', role: 'status' }), div(), div(), div()];
+
+  const filter = input({ type: 'search', 'aria-label': 'Filter chunks', value: query.get('filter') ?? '' });
+  const [yChoice, xChoice] = [select(), select()];
+  const [matches, summary, plot, list] = [span({ class: 'quiet', role: 'status' }), ul({ class: 'extremes' }), div(), div()];
   const element = div(
-    div({ class: 'controls' }, search(filter), matches, span(label('Plot ', yChoice), label(' against ', xChoice))),
-    plot,
-    pictures,
-    list,
+    summary,
+    div(
+      { class: 'beside' },
+      div(div({ class: 'controls' }, search(filter), matches), list),
+      div(div({ class: 'controls' }, label('Plot ', yChoice), label(' against ', xChoice)), plot),
+    ),
   );
+  const ofKind = (kind) => columns.filter((column) => column.kind === kind);
+
+  /** Fills a list with the columns, and returns the chosen one. */
+  function choose(menu, name, fallback) {
+    const axes = columns.filter((column) => column.name !== undefined && column.kind !== 'last_line');
+    const chosen = axes.find((column) => column.name === name) ?? fallback;
+    render(menu, axes.map((column) => option({ value: column.name }, column.title)));
+    menu.value = chosen.name;
+    return chosen;
+  }
 
   function drawPlot(selected) {
-    const [x, y] = [axes[xChoice.selectedIndex], MEASURES[yChoice.selectedIndex]];
-    const point = (chunk) => ({
-      x: x.value(chunk),
-      y: y.value(chunk),
-      state: chunk.state,
-      title: `Chunk ${chunk.chunk}, ${parameters.includes(x) ? `${x.title}=${x.value(chunk)}, ` : ''}${y.cell(chunk)}`,
-      onclick: () => (location.hash = link(chunk.chunk)),
+    const x = choose(xChoice, choices.x, ofKind('parameter')[0] ?? columns[0]);
+    const y = choose(yChoice, choices.y, ofKind('field').find((it) => isNumeric(it, rows)) ?? ofKind('seconds')[0]);
+    const pair = (column, row) => `${column.title}=${column.format?.(column.value(row)) ?? plotted(column, row)}`;
+    const point = (row) => ({
+      x: plotted(x, row),
+      y: plotted(y, row),
+      state: row.state,
+      title: [`Chunk ${row.chunk}`, ...[...new Set([...ofKind('parameter'), x, y])].map((it) => pair(it, row))].join(', '),
+      onclick: () => (location.hash = link(row.chunk)),
     });
-    const points = selected.filter((chunk) => chunk.finished_at && y.value(chunk) !== null).map(point);
-    if (points.length) render(plot, scatter(points, { xName: x.title, yName: y.title, format: y.format }));
-    else render(plot, selected.length > 0 && p({ class: 'note' }, 'The plot shows chunks when they have ended.'));
+
+    const points = selected.filter((row) => plotted(x, row) !== null && plotted(y, row) !== null).map(point);
+    const missing = selected.length - points.length;
+    render(
+      plot,
+      points.length > 0 && scatter(points, x, y),
+      missing > 0 && p({ class: 'note' }, `Not plotted: ${plural(missing, 'chunk')} without a value.`),
+    );
   }
 
-  function heading(_, at) {
-    const column = columns[at];
+  function heading({ name, title, class: kind }) {
+    if (name === undefined) return th({ class: kind, scope: 'col' }, title);
+    const isSorted = name === (choices.sort ?? columns[0].name);
     const sort = () => {
-      isDescending = column === order && !isDescending;
-      order = column;
+      choices.descending = isSorted && !choices.descending ? '1' : null;
+      choices.sort = name;
       onChoice();
+      attempt(reload);
     };
-    const direction = column === order && (isDescending ? 'descending' : 'ascending');
-    const title = button({ type: 'button', onclick: sort }, column.title);
-    return th({ class: column.kind, scope: 'col', 'aria-sort': direction }, title);
+    const direction = isSorted && (choices.descending ? 'descending' : 'ascending');
+    return th({ class: kind, scope: 'col', 'aria-sort': direction }, button({ type: 'button', onclick: sort }, title));
   }
 
   function drawTable(selected) {
-    const shown = sorted(selected, order, isDescending).slice(0, rowsMax);
-    const cells = columns.map(({ title, value, cell, kind }) => [title, cell ?? value, kind]);
+    const shown = selected.slice(0, rowsMax);
+    const used = columns.filter(({ kind, cell }) => ['parameter', 'field'].includes(kind) || rows.some((row) => cell(row)));
+    const cells = used.map((column) => [column.title, column.cell ?? column.value, column.class]);
     const showMore = () => {
       rowsMax += ROWS;
       drawTable(selected);
@@ -142,43 +192,54 @@ export function results(names, query, link, nameOf) {
     render(
       list,
       shown.length
-        ? div({ class: 'sortable' }, table('Results', cells, shown, ({ chunk }) => `chunk-${chunk}`, heading))
+        ? div({ class: 'sortable', tabindex: 0 }, table('Results', cells, shown, ({ chunk }) => `chunk-${chunk}`, (_, at) => heading(used[at])))
         : placeholder('No matching chunks.'),
       shown.length < selected.length && div({ class: 'pages' }, button({ type: 'button', onclick: showMore }, 'Show more')),
     );
-    const named = (chunk) => outputsOf(chunk).map((output) => ({ ...output, name: `${chunk.chunk}/${output.name}` }));
-    render(pictures, gallery(shown.flatMap(named)));
   }
 
   function draw() {
-    const conditions = (words(filter.value) ?? [filter.value]).map((word) => condition(word, parameters, nameOf));
-    const selected = chunks.filter((chunk) => conditions.every((isMet) => isMet(chunk)));
-    render(matches, conditions.length > 0 && `${count(selected.length)} of `, plural(chunks.length, 'chunk'));
+    const conditions = (words(filter.value) ?? [filter.value]).map((word) => condition(word, columns, nameOf));
+    const selected = rows.filter((row) => conditions.every((isMet) => isMet(row)));
+    const example = ofKind('parameter')[0]?.name;
+    filter.placeholder = example ? `Filter: failed ${example}=…` : 'Filter by state, node or text';
+    render(matches, conditions.length > 0 && `${count(selected.length)} of `, plural(rows.length, 'chunk'));
+
+    // The extremes of one page of a larger job would mislead.
+    const fields = ofKind('field').filter((field) => isWhole && isNumeric(field, selected));
+    const lines = fields.map((field) => extremes(field, ofKind('parameter'), selected, link));
+    render(summary, lines.filter(Boolean).slice(0, EXTREMES_MAX));
     drawPlot(selected);
     drawTable(selected);
   }
 
   function onChoice() {
-    const choices = {
-      after: query.get('after'),
-      filter: filter.value.trim(),
-      sort: order !== number && order.key,
-      descending: isDescending && 1,
-      y: yChoice.selectedIndex > 0 && yChoice.value,
-      x: xChoice.selectedIndex > 0 && xChoice.value,
-    };
-    const text = `${new URLSearchParams(Object.entries(choices).filter(([, value]) => value))}`;
+    const all = { offset: query.get('offset'), filter: filter.value.trim(), ...choices };
+    const text = `${new URLSearchParams(Object.entries(all).filter(([, value]) => value))}`;
     history.replaceState(null, '', location.hash.split('?')[0] + (text && `?${text}`));
     rowsMax = ROWS;
-    draw();
   }
-  filter.oninput = yChoice.onchange = xChoice.onchange = onChoice;
+
+  const onInput = (change) => () => {
+    change();
+    onChoice();
+    draw();
+  };
+  filter.oninput = onInput(() => {});
+  xChoice.onchange = onInput(() => (choices.x = xChoice.value));
+  yChoice.onchange = onInput(() => (choices.y = yChoice.value));
 
   return {
     element,
-    /** Shows these chunks. Each has its parameters in `row`. */
-    show(all) {
-      chunks = all;
+    /** The parameters of the gateway's table that give the chosen order. */
+    sorting: () => (choices.sort ? { sort: choices.sort, descending: choices.descending ? 1 : 0 } : {}),
+    /** Returns to the order of the chunks. */
+    unsort: () => Object.assign(choices, { sort: null, descending: null }),
+    /** Shows a table of the gateway, with details. `total` is the number of the job's chunks. */
+    show(answer, total) {
+      columns = shownColumns(answer.columns, link, nameOf);
+      rows = answer.chunks.map((chunk, at) => ({ ...chunk, cells: answer.rows[at] }));
+      isWhole = rows.length === total;
       draw();
     },
   };

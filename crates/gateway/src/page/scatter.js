@@ -1,16 +1,16 @@
-// Plots a measurement of chunks against one of their parameters.
+// Plots one column of a job's results against another.
 
 import { html, svg } from './element.js';
-import { compare, isNumber } from './text.js';
+import { compare, isNumber, shortNumber } from './text.js';
 
 const { div, span } = html;
 
 /** An axis is logarithmic if its values span at least this ratio, and half of them would crowd into its first quarter. */
 const LOGARITHMIC_RATIO_MIN = 100;
-/** Approximate width of a letter in a label, and of the margins around the plot, in pixels. */
-const [LETTER_WIDTH, MARGINS] = [8, 160];
-/** Minimum distance between two labels, as a part of the axis. */
-const LABEL_DISTANCE_MIN = 0.08;
+/** Approximate width of a letter in a label, and of the narrowest plot, in pixels. */
+const [LETTER_WIDTH, WIDTH_MIN] = [8, 260];
+/** Minimum distance between two labels of the vertical axis, as a part of it. */
+const LINE_DISTANCE_MIN = 0.2;
 const LETTERS_MAX = 10;
 
 const percent = (part) => `${(100 * part).toFixed(2)}%`;
@@ -22,49 +22,58 @@ function shortened(text) {
   return name.length > LETTERS_MAX ? `…${name.slice(1 - LETTERS_MAX)}` : name;
 }
 
-/** Gives each of the sorted `values` a place from 0 to 1: numbers by their size, and texts at equal distances. */
-function axis(values) {
+/** Gives each of the texts a place from 0 to 1: numbers by their size, and others at equal distances. */
+function axis(texts, { title, format }) {
+  const values = [...new Set(texts)].sort(compare);
   const isNumeric = values.every(isNumber);
-  const [least, median, most] = [values[0], values[(values.length - 1) >> 1], values.at(-1)];
+  const [least, median, most] = [values[0], values[(values.length - 1) >> 1], values.at(-1)].map(Number);
   const isLogarithmic = isNumeric && least > 0 && most / least >= LOGARITHMIC_RATIO_MIN && median < most / 4;
+
   const scaled = values.map((value, rank) => (isLogarithmic ? Math.log(value) : isNumeric ? Number(value) : rank));
   const length = scaled.at(-1) - scaled[0];
   const places = new Map(values.map((value, rank) => [value, length ? (scaled[rank] - scaled[0]) / length : 0.5]));
-  return { places, isNumeric, isLogarithmic };
+  const label = (value) => format?.(Number(value)) ?? (isNumeric && value.length > 6 ? shortNumber(Number(value), 3) : shortened(value));
+  return { places, label, title: title + (isLogarithmic ? ' (logarithmic)' : '') };
 }
 
-/** Labels as many values as fit below the axis. */
-function labels({ places, isNumeric }) {
-  const found = [];
-  const textOf = (value) => (isNumeric && value.length > LETTERS_MAX ? Number(value).toPrecision(3) : shortened(value));
-  const letters = Math.max(...[...places.keys()].map((value) => textOf(value).length));
-  const distance = Math.max(((letters + 1) * LETTER_WIDTH) / (innerWidth - MARGINS), LABEL_DISTANCE_MIN);
-  let last = -Infinity;
-  for (const [value, place] of places) {
-    if (place - last < distance) continue;
-    last = place;
-    found.push(svg.text({ x: percent(place), y: '100%', dy: 20, 'text-anchor': 'middle' }, textOf(value)));
+/** The values that get a label, as `[text, place]`. The last value is among them if there is room. */
+function ticks({ places, label }, distance) {
+  const all = [...places];
+  const last = all.at(-1);
+  const found = [all[0]];
+  for (const tick of all.slice(1)) {
+    const isClear = tick[1] - found.at(-1)[1] >= distance && (tick === last || last[1] - tick[1] >= distance);
+    if (isClear) found.push(tick);
   }
-  return found;
+  return found.map(([value, place]) => [label(value), place]);
 }
 
-/** A point is `{ x, y, state, title, onclick }`, where `x` is a text. `format` converts a value of `y` to text. */
-export function scatter(points, { xName, yName, format }) {
-  const across = axis([...new Set(points.map(({ x }) => x))].sort(compare));
-  const top = points.reduce((highest, { y }) => Math.max(highest, y), 0);
-  const gridLine = (part) => [
-    svg.line({ x2: '100%', y1: percent(1 - part), y2: percent(1 - part) }),
-    svg.text({ x: -10, y: percent(1 - part), dy: 4, 'text-anchor': 'end' }, part ? format(part * top) : '0'),
+/** A point is `{ x, y, state, title, onclick }`, with texts as values. A column has a `title`, and may have a `format`. */
+export function scatter(points, xColumn, yColumn) {
+  const across = axis(points.map(({ x }) => x), xColumn);
+  const up = axis(points.map(({ y }) => y), yColumn);
+  const letters = Math.max(...[...across.places.keys()].map((value) => across.label(value).length));
+
+  const gridLine = ([text, place]) => [
+    svg.line({ x2: '100%', y1: percent(1 - place), y2: percent(1 - place) }),
+    svg.text({ x: -10, y: percent(1 - place), dy: 4, 'text-anchor': 'end' }, text),
   ];
+  const below = ([text, place]) => svg.text({ x: percent(place), y: '100%', dy: 20, 'text-anchor': 'middle' }, text);
   const dot = ({ x, y, state, title, onclick }) =>
     svg.circle(
-      { class: state, cx: percent(across.places.get(x)), cy: percent(1 - y / (top || 1)), r: 4, onclick },
+      { class: state, cx: percent(across.places.get(x)), cy: percent(1 - up.places.get(y)), r: 3.5, onclick },
       svg.title(title),
     );
-  const attributes = { role: 'img', 'aria-label': `${yName} against ${xName}` };
+
   return div(
     { class: 'scatter' },
-    svg.svg(attributes, [0, 0.5, 1].map(gridLine), labels(across), points.map(dot)),
-    span(xName, across.isLogarithmic && ' (logarithmic)'),
+    span({ class: 'up' }, up.title),
+    svg.svg(
+      { role: 'img', 'aria-label': `${yColumn.title} against ${xColumn.title}` },
+      ticks(up, LINE_DISTANCE_MIN).map(gridLine),
+      ticks(across, ((letters + 1) * LETTER_WIDTH) / WIDTH_MIN).map(below),
+      points.map(dot),
+    ),
+    span(across.title),
   );
 }

@@ -13,6 +13,12 @@ export const accountName = (account) => account ?? 'operator';
 
 export const isNumber = (value) => `${value}`.trim() !== '' && Number.isFinite(Number(value));
 
+/** A short number or an integer as it is. Others are rounded to so many digits, and keep their final zeros. */
+export function shortNumber(number, digits = 5) {
+  if (Number.isSafeInteger(number) || `${number}`.length <= digits + 3) return `${number}`;
+  return Math.abs(number) < 1e-4 ? number.toExponential(digits - 1) : number.toPrecision(digits);
+}
+
 const natural = new Intl.Collator('en', { numeric: true });
 
 /** Orders numbers by size, also if they are written as text, and before all other texts. */
@@ -80,8 +86,23 @@ export const quoted = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word
 /** The lines of a text, trimmed, without empty ones. */
 export const lines = (text) => text.match(/\S.*\S|\S/g) ?? [];
 
+/** A value that would not survive as part of a trimmed line is written as a JSON string. */
+export const inLine = (value) => (/^["\s]|\s$|[\0-\x1f\u2028\u2029]/.test(value) ? JSON.stringify(value) : value);
+
+/** The reverse of `inLine`. */
+export function fromLine(text) {
+  try {
+    return text.startsWith('"') ? JSON.parse(text) : text;
+  } catch {
+    return text;
+  }
+}
+
 /** An object from lines of the form `NAME=value`. */
-export const pairs = (text) => Object.fromEntries(lines(text).map((line) => line.split(/=(.*)/, 2)));
+export function pairs(text) {
+  const split = lines(text).map((line) => line.split(/=(.*)/, 2));
+  return Object.fromEntries(split.map(([name, value]) => [name, value && fromLine(value)]));
+}
 
 /** The texts `NAME=value` for the fields of an object. */
 export const pairTexts = (object) => Object.entries(object).map((pair) => pair.join('='));

@@ -5,9 +5,9 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
 use client::report::Failure;
+use node::Certificate;
 use node::directory::ProcessDir;
 use node::settings::file::{binds_on_all_interfaces, default_port, free_port};
-use node::{Announcer, Certificate};
 use serde::Deserialize;
 use wire::{ErrorCode, NodeId, Role};
 
@@ -138,11 +138,7 @@ impl NodePlan {
                             .all(|it| TcpListener::bind(("0.0.0.0", *it)).is_ok())
                 };
                 let port = port.filter(is_free).unwrap_or_else(|| free_port(role));
-                (
-                    binds_on_all_interfaces(port, address.as_deref()),
-                    address,
-                    LOOPBACK.to_owned(),
-                )
+                (binds_on_all_interfaces(port), address, LOOPBACK.to_owned())
             }
             PlaceKind::At { host, port } => (binds_at(&host, port), Some(host.clone()), host),
         };
@@ -166,7 +162,7 @@ impl NodePlan {
 
     /// The endpoint at which the other processes of the cluster directory reach one of its sockets.
     pub fn endpoint(&self, bind: &str) -> String {
-        Announcer::new(Some(&self.host), []).endpoint(None, bind)
+        node::with_host(bind, &self.host)
     }
 
     /// The process as `zg dev` runs it, with a log beside its directory.
@@ -177,6 +173,7 @@ impl NodePlan {
             role: self.role,
             dir: self.dir.clone(),
             log,
+            server_keys: Vec::new(),
         }
     }
 }
@@ -185,7 +182,7 @@ impl NodePlan {
 fn binds_at(host: &str, port: u16) -> (String, String) {
     let bind = |ip, port| format!("tcp://{}", SocketAddr::new(ip, port));
     host.parse().map_or_else(
-        |_| binds_on_all_interfaces(port, None),
+        |_| binds_on_all_interfaces(port),
         |ip| (bind(ip, port), bind(ip, port + 1)),
     )
 }
@@ -268,7 +265,7 @@ mod tests {
             binds_at("::1", 99),
             ("tcp://[::1]:99".into(), "tcp://[::1]:100".into())
         );
-        assert_eq!(binds_at("host.example", 99).0, "tcp://0.0.0.0:99");
+        assert_eq!(binds_at("host.example", 99).0, "tcp://*:99");
 
         for (text, value) in [
             ("m1", "'m1'"),

@@ -1,5 +1,9 @@
 //! Outgoing connections: opens them, resolves their host names, and replaces broken ones.
+//!
+//! If a server has several addresses, all are tried at once. The first that completes the handshake
+//! wins, so an address that leads to another machine from here does no harm.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -12,11 +16,10 @@ use crate::error::EndpointError;
 use crate::peer::{Identity, PeerClass};
 use crate::queue::SendQueue;
 use crate::socket::{self, ConnectionChange, Monitor, PolledSocket};
+use crate::tunnel::Tunnel;
 
 /// While a connection to a host name is down, the name is resolved again at this interval.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
-/// If a name has several addresses, each is tried this long.
-const ADDRESS_TIME: Duration = Duration::from_secs(4);
 
 /// A server refuses a key by silence in the middle of the handshake (see `zap`). It admits one in
 /// less than this time.
@@ -24,18 +27,19 @@ const ADMISSION_TIME_MAX: Duration = Duration::from_millis(700);
 
 /// An outgoing connection.
 pub(super) struct Dealer {
-    /// `None` until the connection is needed, and its host name is resolved.
+    /// The socket for messages. `None` until the connection is needed, and its host is chosen.
     pub(super) link: Option<DealerLink>,
+    /// One socket for each of several hosts, until one of them is connected.
+    pub(super) trials: Vec<DealerLink>,
     pub(super) address: String,
-    /// `None` if the address has no host name.
-    name: Option<NamedHost>,
+    /// The host names that this machine resolves.
+    names: BTreeMap<String, NameState>,
+    lookup_at: Instant,
     is_needed: bool,
     server: Option<ClientKey>,
     pub(super) grant: Grant,
     pub(super) identity: Identity,
     pub(super) is_connected: bool,
-    /// When the current handshake began.
-    opened_at: Option<Instant>,
     /// True if the server has refused this key since the last connection.
     pub(super) is_refused: bool,
     /// True once a master has named its generation on the current connection.
@@ -47,51 +51,108 @@ pub(super) struct DealerLink {
     /// Declared before its monitor, so that it is dropped first.
     pub(super) socket: PolledSocket,
     pub(super) monitor: Monitor,
+    /// When the current handshake began.
+    opened_at: Option<Instant>,
 }
 
-struct NamedHost {
-    name: String,
-    /// The address that the socket connects to, and since when.
-    tried: Option<(IpAddr, Instant)>,
-    lookup_at: Instant,
+#[derive(Default)]
+struct NameState {
+    /// The result of the last lookup that has succeeded.
+    addresses: Vec<IpAddr>,
     has_failed: bool,
 }
 
 impl Dealer {
-    /// Time of the next lookup of its host name.
+    /// Time of the next lookup of its host names.
     pub(super) fn lookup_at(&self) -> Option<Instant> {
-        self.name
-            .as_ref()
-            .filter(|_| self.is_needed && !self.is_connected)
-            .map(|host| host.lookup_at)
+        let is_wanted = !self.names.is_empty() && self.is_needed && !self.is_connected;
+        is_wanted.then_some(self.lookup_at)
     }
 
-    /// The address for libzmq. `None` until the host name is resolved.
-    fn numeric_address(&self) -> Option<String> {
-        let Some(host) = &self.name else {
-            return Some(self.address.clone());
+    /// The addresses to try, each with one host.
+    fn targets(&self) -> BTreeSet<String> {
+        let Some(address) = HostAddress::split(&self.address) else {
+            return BTreeSet::from([self.address.clone()]);
         };
-        Some(HostAddress::split(&self.address)?.with_host(&host.tried?.0.to_string()))
+
+        let mut targets = BTreeSet::new();
+        for host in address.hosts() {
+            let Some(NameState { addresses, .. }) = self.names.get(host) else {
+                targets.insert(address.with_host(host));
+                continue;
+            };
+            // A token is not sent to the IPv6 port beside a node's IPv4 port, which anybody may take.
+            let is_ipv4_only =
+                !self.address.starts_with("tcp://") && addresses.iter().any(IpAddr::is_ipv4);
+            for ip in addresses.iter().filter(|ip| ip.is_ipv4() || !is_ipv4_only) {
+                targets.insert(address.with_host(&ip.to_string()));
+            }
+        }
+        targets
+    }
+
+    /// Reads the monitors. Returns true if an established connection was lost.
+    fn follow(&mut self, now: Instant) -> bool {
+        let mut is_lost = false;
+        if let Some(link) = &mut self.link {
+            while let Some(change) = link.next_change(now) {
+                tracing::debug!(address = self.address, ?change, "connection");
+                is_lost |= self.is_connected && change == ConnectionChange::Disconnected;
+                self.is_connected = change == ConnectionChange::Connected;
+                self.is_refused &= !self.is_connected;
+            }
+        }
+
+        let winner = self.trials.iter_mut().position(|trial| {
+            std::iter::from_fn(|| trial.next_change(now))
+                .any(|it| it == ConnectionChange::Connected)
+        });
+        if let Some(winner) = winner {
+            tracing::debug!(address = self.address, "connected");
+            self.link = Some(self.trials.swap_remove(winner));
+            self.trials.clear();
+            self.is_connected = true;
+            self.is_refused = false;
+        }
+
+        let mut links = self.link.iter().chain(&self.trials);
+        self.is_refused |= links.any(|link| link.is_unanswered(now));
+        is_lost
+    }
+
+    /// Records the lookup of one of its names. Returns true if the addresses have changed.
+    fn on_lookup(&mut self, name: &str, found: &std::io::Result<Vec<IpAddr>>) -> bool {
+        let Some(state) = self.names.get_mut(name) else {
+            return false;
+        };
+
+        let has_failed_before = std::mem::replace(&mut state.has_failed, found.is_err());
+        match found {
+            Ok(addresses) if *addresses != state.addresses => {
+                state.addresses.clone_from(addresses);
+                true
+            }
+            Err(error) if !has_failed_before => {
+                tracing::warn!(name, %error, "cannot resolve a host name");
+                false
+            }
+            Ok(_) | Err(_) => false,
+        }
     }
 }
 
-impl NamedHost {
-    /// Chooses among the addresses of the name. Returns true if the choice has changed.
-    fn choose(&mut self, addresses: &[IpAddr], now: Instant) -> bool {
-        let before = self
-            .tried
-            .and_then(|(ip, since)| Some((addresses.iter().position(|it| *it == ip)?, since)));
-        let position = match before {
-            Some((_, since)) if addresses.len() == 1 || now.since(since) < ADDRESS_TIME => {
-                return false;
-            }
-            Some((position, _)) => (position + 1) % addresses.len(),
-            None => 0,
-        };
-        addresses
-            .get(position)
-            .map(|ip| self.tried = Some((*ip, now)))
-            .is_some()
+impl DealerLink {
+    fn next_change(&mut self, now: Instant) -> Option<ConnectionChange> {
+        let change = self.monitor.next_change()?;
+        self.opened_at = (change == ConnectionChange::Opened).then_some(now);
+        Some(change)
+    }
+
+    /// True if the right server has fallen silent in the middle of the handshake.
+    fn is_unanswered(&self, now: Instant) -> bool {
+        self.opened_at
+            .is_some_and(|at| now.since(at) >= ADMISSION_TIME_MAX)
+            && self.monitor.is_welcomed()
     }
 }
 
@@ -136,18 +197,18 @@ impl Endpoint {
             (Protection::Curve | Protection::Path | Protection::Token, ..) => {}
         }
 
-        let host = |name: &str| NamedHost {
-            name: name.into(),
-            tried: None,
-            lookup_at: Instant(0),
-            has_failed: false,
-        };
+        // Through ssh, names are resolved at the far end.
+        let names = HostAddress::split(address)
+            .filter(|_| self.via.is_direct())
+            .into_iter()
+            .flat_map(HostAddress::names)
+            .map(|name| (name.to_owned(), NameState::default()));
         let dealer = Dealer {
             link: None,
+            trials: Vec::new(),
             address: address.into(),
-            name: HostAddress::split(address)
-                .and_then(|address| address.name())
-                .map(host),
+            names: names.collect(),
+            lookup_at: Instant(0),
             is_needed: false,
             server: server_key,
             grant: Grant::Server { role },
@@ -159,7 +220,6 @@ impl Endpoint {
                 is_account: false,
             },
             is_connected: false,
-            opened_at: None,
             is_refused: false,
             has_generation: false,
             queue: SendQueue::new(self.queued_total.clone()),
@@ -180,16 +240,29 @@ impl Endpoint {
             return Ok(());
         };
         dealer.is_needed = true;
-        self.open_link(peer)
+        self.open_links(peer)
     }
 
-    /// Gives a connection a new socket, if its numeric address is known.
-    fn open_link(&mut self, peer: PeerId) -> Result<(), EndpointError> {
+    /// Gives a connection a new socket for each of its hosts whose address is known.
+    fn open_links(&mut self, peer: PeerId) -> Result<(), EndpointError> {
+        let dealer = &self.dealers[&peer];
+        let mut links = Vec::new();
+        for target in dealer.targets() {
+            links.push(self.open_link(dealer, &target)?);
+        }
+
         let dealer = self.dealers.get_mut(&peer).expect("the connection exists");
-        let Some(address) = dealer.numeric_address() else {
-            return Ok(());
-        };
-        let parsed = SocketAddress::parse(&address)?;
+        dealer.link = if links.len() == 1 { links.pop() } else { None };
+        dealer.trials = links;
+        dealer.is_connected = false;
+        // Another node may answer at this address now.
+        dealer.identity.node = None;
+        dealer.has_generation = false;
+        Ok(())
+    }
+
+    fn open_link(&self, dealer: &Dealer, target: &str) -> Result<DealerLink, EndpointError> {
+        let parsed = SocketAddress::parse(target)?;
         let curve = self
             .keys
             .as_ref()
@@ -198,20 +271,28 @@ impl Endpoint {
         let routing_id = socket::fresh_routing_id(self.node, self.boot, parsed.token.as_ref());
         // Masters and load balancers exchange heartbeats with their peers, or answer queries.
         let has_pings = !matches!(dealer.identity.role, Role::Master | Role::LoadBalancer);
-        let (socket, monitor) = socket::dealer(
-            &self.shared.context,
-            &parsed.zmq,
-            curve,
-            &routing_id,
-            has_pings,
-        )
-        .map_err(|source| EndpointError::Connect { address, source })?;
-        dealer.link = Some(DealerLink { socket, monitor });
-        dealer.is_connected = false;
-        // Another node may answer at this address now.
-        dealer.identity.node = None;
-        dealer.has_generation = false;
-        Ok(())
+
+        let far_end = parsed
+            .zmq
+            .strip_prefix("tcp://")
+            .filter(|_| !self.via.is_direct());
+        let tunnel = far_end.map(|far_end| Tunnel::open(&self.via, far_end));
+        let tunnel = tunnel.transpose().map_err(|source| EndpointError::Tunnel {
+            address: parsed.zmq.clone(),
+            source,
+        })?;
+
+        let context = &self.shared.context;
+        let opened = socket::dealer(context, &parsed.zmq, curve, &routing_id, has_pings, tunnel);
+        let (socket, monitor) = opened.map_err(|source| EndpointError::Connect {
+            address: target.to_owned(),
+            source,
+        })?;
+        Ok(DealerLink {
+            socket,
+            monitor,
+            opened_at: None,
+        })
     }
 
     /// Opens the sockets that are needed but missing, because descriptors had run out.
@@ -219,11 +300,11 @@ impl Endpoint {
         let missing: Vec<PeerId> = self
             .dealers
             .iter()
-            .filter(|(_, dealer)| dealer.is_needed && dealer.link.is_none())
+            .filter(|(_, it)| it.is_needed && it.link.is_none() && it.trials.is_empty())
             .map(|(peer, _)| *peer)
             .collect();
         for peer in missing {
-            if let Err(error) = self.open_link(peer) {
+            if let Err(error) = self.open_links(peer) {
                 tracing::debug!(%error, "cannot open a connection yet");
             }
         }
@@ -232,93 +313,33 @@ impl Endpoint {
     /// Replaces broken outgoing connections. libzmq would reconnect by itself, but with the same
     /// routing id, and the server ignores such a connection while it considers the old one alive.
     pub(super) fn follow_connections(&mut self, now: Instant) {
-        let mut replaced = Vec::new();
+        let mut replaced = BTreeSet::new();
         for (peer, dealer) in &mut self.dealers {
-            while let Some(change) = dealer
-                .link
-                .as_mut()
-                .and_then(|link| link.monitor.next_change())
-            {
-                let was_connected = std::mem::replace(
-                    &mut dealer.is_connected,
-                    change == ConnectionChange::Connected,
-                );
-                tracing::debug!(address = dealer.address, ?change, "connection");
-                dealer.opened_at = (change == ConnectionChange::Opened).then_some(now);
-                dealer.is_refused &= !dealer.is_connected;
-                if was_connected && change == ConnectionChange::Disconnected {
-                    replaced.push(*peer);
-                }
+            if dealer.follow(now) {
+                replaced.insert(*peer);
             }
 
-            let is_unanswered = dealer
-                .opened_at
-                .is_some_and(|at| now.since(at) >= ADMISSION_TIME_MAX);
-            dealer.is_refused |= is_unanswered
-                && dealer
-                    .link
-                    .as_ref()
-                    .is_some_and(|link| link.monitor.is_welcomed());
-
-            if dealer.lookup_at().is_some_and(|at| at <= now)
-                && let Some(host) = &mut dealer.name
-            {
-                host.lookup_at = now + LOOKUP_INTERVAL;
-                self.resolver.start(&host.name);
+            if dealer.lookup_at().is_some_and(|at| at <= now) {
+                dealer.lookup_at = now + LOOKUP_INTERVAL;
+                for name in dealer.names.keys() {
+                    self.resolver.start(name);
+                }
             }
         }
 
-        while let Some((name, addresses)) = self.resolver.next() {
-            for (peer, dealer) in self
-                .dealers
-                .iter_mut()
-                .filter(|(_, dealer)| dealer.lookup_at().is_some())
-            {
-                let Some(host) = dealer.name.as_mut().filter(|host| host.name == name) else {
-                    continue;
-                };
-                match &addresses {
-                    Ok(addresses) => replaced.extend(host.choose(addresses, now).then_some(*peer)),
-                    Err(error) if !host.has_failed => {
-                        tracing::warn!(name, %error, "cannot resolve a host name")
-                    }
-                    Err(_) => {}
+        while let Some((name, found)) = self.resolver.next() {
+            for (peer, dealer) in &mut self.dealers {
+                if dealer.lookup_at().is_some() && dealer.on_lookup(&name, &found) {
+                    replaced.insert(*peer);
                 }
-                host.has_failed = addresses.is_err();
             }
         }
 
         for peer in replaced {
             // libzmq keeps trying to reconnect the old socket.
-            if let Err(error) = self.open_link(peer) {
+            if let Err(error) = self.open_links(peer) {
                 tracing::error!(%error, "cannot replace a connection");
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_addresses_of_a_name_are_tried_in_turn() {
-        let [one, two, three] = [1, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]));
-        let mut host = NamedHost {
-            name: "m1".into(),
-            tried: None,
-            lookup_at: Instant(0),
-            has_failed: false,
-        };
-        let mut choose = |addresses: &[IpAddr], seconds: u64| {
-            host.choose(addresses, Instant(seconds * 1_000_000))
-                .then(|| host.tried.expect("chosen").0)
-        };
-        assert_eq!(choose(&[], 0), None);
-        assert_eq!(choose(&[one, two], 0), Some(one));
-        assert_eq!(choose(&[one, two], 3), None);
-        assert_eq!(choose(&[one, two], 4), Some(two));
-        assert_eq!(choose(&[three], 5), Some(three));
-        assert_eq!(choose(&[three], 60), None);
     }
 }

@@ -10,7 +10,9 @@ use serde::{Serialize, Serializer};
 use wire::{ClientKey, NodeId, Role, z85};
 
 use super::Server;
+use crate::address::ANY_HOST;
 use crate::certificate::Certificate;
+use crate::ssh::Via;
 
 /// The value of the setting `certificate`: a file beside the settings.
 pub(crate) const CERTIFICATE: &str = "own.key_secret";
@@ -56,6 +58,9 @@ pub struct ProcessSettings {
     /// Workers: `true` = it runs the programs of accounts that are mapped to root.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub allow_root: Option<bool>,
+    /// Workers: the hosts through which it reaches the cluster with ssh.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub via: Vec<String>,
     /// Masters: the Unix user who has started the cluster, as `USER:ID`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub starter: Option<String>,
@@ -143,6 +148,15 @@ pub fn carry_over(new: &str, old: &str, keys: &[&str]) -> Result<String, String>
     Ok(new.to_string())
 }
 
+/// The text of a client's `cluster.toml`.
+pub fn client_settings(masters: &[Server], via: &Via) -> String {
+    if via.is_direct() {
+        return masters_line(masters);
+    }
+    let hosts = toml::Value::from(via.hosts().to_vec());
+    format!("via = {hosts}\n{}", masters_line(masters))
+}
+
 /// Formats the `masters` setting for a client's TOML file.
 pub fn masters_line(masters: &[Server]) -> String {
     let entry = |Server { endpoint, key }: &Server| {
@@ -190,16 +204,11 @@ fn claim(port: u16) -> bool {
 }
 
 /// The addresses to bind for a control socket at `port`, and a second one at the next, on all
-/// interfaces. `host` is an address of this machine or of a peer; it decides between IPv4 and IPv6.
-pub fn binds_on_all_interfaces(port: u16, host: Option<&str>) -> (String, String) {
-    let any = if host.is_some_and(|host| host.contains(':')) {
-        "[::]"
-    } else {
-        "0.0.0.0"
-    };
+/// interfaces.
+pub fn binds_on_all_interfaces(port: u16) -> (String, String) {
     (
-        format!("tcp://{any}:{port}"),
-        format!("tcp://{any}:{}", port + 1),
+        format!("tcp://{ANY_HOST}:{port}"),
+        format!("tcp://{ANY_HOST}:{}", port + 1),
     )
 }
 

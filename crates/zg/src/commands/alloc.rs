@@ -199,6 +199,7 @@ impl AllocCommand {
             mem: Some(self.mem),
             labels: self.labels.clone(),
             resources: self.resources.clone(),
+            via: None,
             until: Some(format!(
                 "{}s",
                 working_time(Duration::from_millis(self.time)).as_secs()

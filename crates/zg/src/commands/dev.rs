@@ -15,7 +15,7 @@ use client::escape::quoted;
 use client::known_clusters::KnownClusters;
 use client::report::Failure;
 use client::{ClientError, Cluster, Connection, account, cluster};
-use launch::layout::{self, Layout, Pretence, WorkerChoices};
+use launch::layout::{Layout, Pretence, WorkerChoices};
 use launch::ready::{PROBE_INTERVAL, PROBE_TIMEOUT, READY_TIMEOUT, can_run};
 use launch::supervisor::{Processes, Signals};
 use launch::upgrade::{self, NextBuild};
@@ -24,7 +24,7 @@ use node::{Certificate, Endpoint, EndpointConfig};
 use terminal::context::{CommandResult, Context};
 use terminal::output::{eprint, print};
 use wire::abilities::Ability;
-use wire::{AccountId, BootNonce, ClientKey, ErrorCode, NodeId, Role, Scope};
+use wire::{AccountId, BootNonce, ClientKey, ErrorCode, NodeId, Role};
 
 use super::doctor::WorkerFindings;
 use super::ledger::contracts::signing_account::register_person;
@@ -67,7 +67,7 @@ pub struct DevCommand {
     /// metrics.json in the cluster directory lists the addresses for Prometheus.
     #[arg(long)]
     metrics: bool,
-    /// Do not start the gateway, which serves the REST API and the web page
+    /// Do not start the shared gateway, which imports the images of tasks
     #[arg(long)]
     no_gateway: bool,
     /// Add a user account, to try the cluster without operator rights
@@ -270,15 +270,8 @@ fn announce(
         ));
     }
 
-    match page_address(connection, layout) {
-        Ok(None) => {}
-        Ok(Some(page)) => print(&format!("web page: {page}")),
-        Err(failure) => {
-            eprint(&format!(
-                "warning: cannot create an access token for the web page: {}\n",
-                failure.message
-            ));
-        }
+    if role::is_built_in(Role::Gateway) {
+        print("for the web page, run: zg ui");
     }
 
     for user in users {
@@ -434,27 +427,9 @@ fn add_user(
     if Cluster::load(&dir).is_err() {
         connection.timeout = READY_TIMEOUT;
         let valid = wire::Duration::from_secs(READY_TIMEOUT.as_secs());
-        let cluster = account::accept(&connection.invite(Role::Client, user, 1, valid)?, &dir)?;
+        let invitation = connection.invite(Role::Client, user, 1, valid)?;
+        let cluster = account::accept(&invitation, &dir, &node::Via::default())?;
         register_person(&mut Connection::open(cluster)?, user);
     }
     Ok(dir)
-}
-
-/// The address of the web page, with an access token. `None` without a gateway.
-fn page_address(connection: &mut Connection, layout: &Layout) -> Result<Option<String>, Failure> {
-    let Some(gateway) = layout.nodes.iter().find(|node| node.role == Role::Gateway) else {
-        return Ok(None);
-    };
-    let path = layout.dir.join("token");
-    let token = match std::fs::read_to_string(&path) {
-        Ok(token) => token,
-        Err(_) => {
-            connection.timeout = READY_TIMEOUT;
-            let token = connection.create_token(AccountId::First, Scope::Admin, None, "zg dev")?;
-            layout::write(&path, &token, 0o600)?;
-            token
-        }
-    };
-    let address = gateway.bind.trim_start_matches("tcp://");
-    Ok(Some(format!("http://{address}/#token={}", token.trim())))
 }

@@ -7,7 +7,7 @@ use client::escape::quoted;
 use client::quantity::parse_duration_ms;
 use client::report::Failure;
 use client::{Connection, account};
-use launch::server::SERVER_ROLES;
+use launch::server_dir::SERVER_ROLES;
 use node::invitation::InvitationFile;
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;

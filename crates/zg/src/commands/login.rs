@@ -7,8 +7,8 @@ use client::escape::quoted;
 use client::known_clusters::DEV;
 use client::report::Failure;
 use client::{Connection, account};
-use node::Invitation;
 use node::invitation::InvitationFile;
+use node::{HostAddress, Invitation, Via};
 use terminal::context::{CommandResult, Context};
 use wire::Role;
 
@@ -26,6 +26,11 @@ pub struct LoginCommand {
     /// Name for this cluster in `zg cluster list` [default: the host of one of its masters]
     #[arg(long, value_parser = parse_cluster_name)]
     name: Option<String>,
+    /// Reach the cluster through this host, with ssh
+    ///
+    /// All commands then share one ssh connection, which starts again when it is needed.
+    #[arg(long, value_name = "HOST", value_parser = node::ssh::parse_destination)]
+    via: Option<String>,
 }
 
 impl LoginCommand {
@@ -33,7 +38,7 @@ impl LoginCommand {
         let invitation = InvitationFile::load(Some(&self.invitation))
             .and_then(|file| file.for_role(Role::Client));
         let invitation = invitation.map_err(|error| Failure::usage(error.to_string()))?;
-        log_in(context, &invitation, self.name)
+        log_in(context, &invitation, self.name, &Via::new(self.via))
     }
 }
 
@@ -55,6 +60,7 @@ pub fn log_in(
     context: &Context,
     invitation: &node::Invitation,
     name: Option<String>,
+    via: &Via,
 ) -> CommandResult {
     let (dir, listed) = match &context.cluster {
         Some(dir) => (dir.clone(), None),
@@ -65,7 +71,7 @@ pub fn log_in(
         }
     };
 
-    let cluster = account::accept(invitation, &dir)?;
+    let cluster = account::accept(invitation, &dir, via)?;
     if let Some((known, name)) = listed {
         known
             .choose(&name)
@@ -87,10 +93,8 @@ pub fn log_in(
 
 /// The host of an invitation's first master.
 fn default_name(invitation: &Invitation) -> String {
-    let address = invitation.masters[0].endpoint.trim_start_matches("tcp://");
-    address
-        .rsplit_once(':')
-        .and_then(|(host, _)| parse_cluster_name(host).ok())
+    HostAddress::split(&invitation.masters[0].endpoint)
+        .and_then(|address| parse_cluster_name(address.first_host()).ok())
         .unwrap_or_else(|| "cluster".into())
 }
 

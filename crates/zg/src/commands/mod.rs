@@ -10,6 +10,7 @@ mod cluster;
 mod completions;
 mod dev;
 mod doctor;
+mod down;
 mod events;
 mod file;
 mod invite;
@@ -32,6 +33,8 @@ mod submit;
 mod task;
 mod token;
 mod top;
+mod ui;
+mod up;
 mod usage;
 mod user;
 mod whoami;
@@ -51,6 +54,7 @@ pub enum TopLevelCommand {
     Table(job::table::TableCommand),
     Cancel(job::cancel::CancelCommand),
     Explain(job::explain::ExplainCommand),
+    Ui(ui::UiCommand),
     Allow(allow::AllowCommand),
     #[command(hide = true)]
     Answer(answer::AnswerCommand),
@@ -73,7 +77,7 @@ pub enum TopLevelCommand {
     #[command(subcommand)]
     Key(key::KeyCommand),
     Login(login::LoginCommand),
-    /// Manage access tokens for the REST API and the web page
+    /// Manage access tokens for a shared gateway
     #[command(subcommand)]
     Token(token::TokenCommand),
     /// Manage passwords and keys that jobs get as variables
@@ -89,6 +93,11 @@ pub enum TopLevelCommand {
     /// Run a container with an open port for a long time
     #[command(subcommand)]
     Service(service::ServiceCommand),
+    Up(up::UpCommand),
+    Down(down::DownCommand),
+    /// Act for `zg up` on this machine, which starts it through ssh
+    #[command(hide = true)]
+    UpAgent,
     /// Found a cluster on this machine, or run its server again
     #[command(subcommand)]
     Server(server::ServerCommand),
@@ -141,6 +150,7 @@ impl TopLevelCommand {
             Self::Table(command) => command.execute(context),
             Self::Cancel(command) => command.execute(context),
             Self::Explain(command) => command.execute(context),
+            Self::Ui(command) => command.execute(context),
             Self::Allow(command) => command.execute(context),
             Self::Answer(command) => command.execute(context),
             Self::Job(command) => command.execute(context),
@@ -156,6 +166,9 @@ impl TopLevelCommand {
             Self::Budget(command) => command.execute(context),
             Self::Project(command) => command.execute(context),
             Self::Service(command) => command.execute(context),
+            Self::Up(command) => command.execute(context),
+            Self::Down(command) => command.execute(context),
+            Self::UpAgent => up::agent::execute(),
             Self::Server(command) => command.execute(context),
             Self::Invite(command) => command.execute(context),
             Self::Join(command) => command.execute(context),

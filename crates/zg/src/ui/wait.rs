@@ -248,7 +248,7 @@ pub fn wait_for_transfers(
 }
 
 fn failure_of(connection: &mut Connection, job: &JobRecord) -> Result<Failure, Failure> {
-    let why = match connection.failures(job)?.first() {
+    let why = match connection.failures(job)?.groups.first() {
         Some(group) if !group.example.1.is_empty() => {
             transfer_reason(&printable(group.example.1.as_bytes()))
         }

@@ -19,6 +19,9 @@ use super::request::{
     RecordedFile, RequestError, ResultBatch, Submit, SubmittedGraph,
 };
 
+/// A server has three processes besides its master, and may have the key of an operator.
+const SERVER_KEYS_MAX: usize = 4;
+
 impl<'a> LogRequest<'a> {
     pub(super) fn decode_message(frame: &'a [u8]) -> Result<Self, RequestError> {
         let message = decode_known(frame)?;
@@ -437,7 +440,17 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
         version,
         next_build,
         program_trouble,
+        server_keys,
     } = Record::from_record(body)?;
+    let keys_max = match role {
+        Role::Master => SERVER_KEYS_MAX,
+        Role::LoadBalancer | Role::Storage | Role::Worker | Role::Gateway | Role::Client => 0,
+    };
+    if server_keys.len() > keys_max {
+        return Err(RequestError::Rule(format!(
+            "a {role} can name at most {keys_max} keys of its server"
+        )));
+    }
     offer.check().map_err(RequestError::Rule)?;
     for text in [
         &name,
@@ -472,6 +485,7 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
         version,
         next_build,
         program_trouble,
+        server_keys,
         ..NodeRecord::new(fixed.subject, role)
     })
 }
@@ -505,6 +519,7 @@ pub(in crate::core) fn hello_frame(record: &NodeRecord) -> Vec<u8> {
         version: record.version.clone(),
         next_build: record.next_build.clone(),
         program_trouble: record.program_trouble.clone(),
+        server_keys: record.server_keys.clone(),
         ..NodeNames::default()
     };
     fixed.frame(record.node, &names.to_record())

@@ -8,6 +8,7 @@ use clap::Args;
 use client::Cluster;
 use client::escape::quoted;
 use client::report::Failure;
+use node::HostAddress;
 use node::directory::{SETTINGS, state_dir};
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
@@ -92,12 +93,10 @@ fn parse_master_key(text: &str) -> Result<ClientKey, String> {
 
 /// Parses the address of a master, as `zg restore` prints it.
 fn parse_endpoint(text: &str) -> Result<String, String> {
-    let address = text
-        .strip_prefix("tcp://")
-        .and_then(|address| address.rsplit_once(':'));
-    let is_valid =
-        |(host, port): (&str, &str)| node::parse_host(host).is_ok() && port.parse::<u16>().is_ok();
-    if address.is_some_and(is_valid) {
+    let is_valid = |address: HostAddress<'_>| {
+        address.port().is_some() && address.hosts().all(|host| node::parse_host(host).is_ok())
+    };
+    if text.starts_with("tcp://") && HostAddress::split(text).is_some_and(is_valid) {
         Ok(text.into())
     } else {
         Err("expected tcp://HOST:PORT".into())

@@ -80,11 +80,9 @@ impl Survey {
             .filter(|address| host_and_port(address).is_some())
             .cloned()
             .collect();
-        survey.addresses = each(over_tcp, |address| {
-            dial(host_and_port(address).unwrap_or_default())
-        })
-        .into_iter()
-        .collect();
+        survey.addresses = each(over_tcp, |address| dial(address, &cluster.via))
+            .into_iter()
+            .collect();
 
         let leader = survey
             .masters

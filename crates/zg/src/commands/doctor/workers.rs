@@ -1,6 +1,6 @@
 //! Examines workers: reads what each has found out by itself, and runs a checkup on it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use client::{ClientError, Connection};
 use wire::abilities::Lack;
@@ -23,8 +23,8 @@ const WORKERS: &str = "<workers>";
 #[derive(Default)]
 pub struct WorkerFindings {
     workers: BTreeMap<Finding, Vec<NodeRecord>>,
-    /// Number of workers on which the checkup has succeeded.
-    pub passed: usize,
+    /// The workers on which the checkup has succeeded.
+    pub passed: BTreeSet<NodeId>,
 }
 
 impl WorkerFindings {
@@ -120,14 +120,18 @@ impl WorkerFindings {
             "worker {WORKERS} has no {}, so {} ({})",
             lack.ability.name(),
             lack.ability.consequence(),
-            lack.why
+            // Workers with the same lack share a line, although its path may contain their ids.
+            lack.why.replace(&worker.node.to_string(), "ID")
         );
         self.add(worker, Finding::advice(what, &lack.cure));
     }
 
     fn add_verdict(&mut self, worker: &NodeRecord, verdict: &Verdict) {
         let finding = match verdict {
-            Verdict::Passed => return self.passed += 1,
+            Verdict::Passed => {
+                self.passed.insert(worker.node);
+                return;
+            }
             Verdict::Failed(why) => Finding::problem(
                 format!("the test job failed on worker {WORKERS}: {why}"),
                 "zg node info NAME, and read the worker's log on its machine",
@@ -170,7 +174,7 @@ impl WorkerFindings {
     }
 
     pub fn passed_text(&self) -> String {
-        match self.passed {
+        match self.passed.len() {
             0 => String::new(),
             1 => "a test job succeeded on 1 worker\n".into(),
             count => format!("a test job succeeded on {count} workers\n"),

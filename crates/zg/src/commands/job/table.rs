@@ -1,118 +1,124 @@
 //! `zg job table`.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal};
 
 use clap::Args;
+use client::escape::printable;
+use client::quantity::size_text;
+use client::report::Failure;
+use client::result_table::{ColumnKind, ResultRow, ResultTable};
 use client::selected::select_chunks;
-use client::{ChunkSelector, ClientError, ReadError};
-use serde_json::{Value, json};
+use client::{ChunkSelector, ReadError, shape};
+use serde_json::json;
 use terminal::context::{CommandResult, Context};
-use terminal::output::eprint;
-use wire::record::ChunkRecord;
+use terminal::output::{Output, eprint, print};
 
-use crate::ui::jobs::row_json;
-
-/// The columns after those of the job.
-const OUTCOME: [&str; 5] = ["state", "exit_code", "seconds", "memory_bytes", "last_line"];
-
-/// Print a CSV table of a job's chunks
+/// Print a table of a job's results
 ///
-/// Its columns are the parameters, state, time, memory and last line of output.
+/// Each chunk is a row, with its parameters, state, time, memory and last line of output. If that
+/// line is a JSON object, such as {"loss": 0.17}, its fields are columns too. On a terminal the
+/// table is aligned; into a pipe or a file it is CSV.
 #[derive(Args)]
 pub struct TableCommand {
     /// A job or some of its chunks, e.g. 36, 36.failed or 36.1-3
     chunks: ChunkSelector,
+    /// Sort by a column, the smallest number first. Missing values and NaN come last
+    #[arg(long, value_name = "COLUMN")]
+    sort: Option<String>,
+    /// Sort the largest number first
+    #[arg(long, requires = "sort")]
+    descending: bool,
 }
 
 impl TableCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
-        let selector = &self.chunks;
 
-        let job = connection.job(&selector.job)?;
-        let table = connection.table_of(&job)?;
-        let failed = |error: csv::Error| ReadError::Output(error.into());
-        let mut text = csv::Writer::from_writer(if output.is_json() {
-            Box::new(io::sink()) as Box<dyn Write>
-        } else {
-            Box::new(io::stdout())
-        });
-
-        // Our own names give way to those of the job.
-        let columns = table.table.columns();
-        let own = |name: &str| {
-            if columns.contains(&name) {
-                format!("zg_{name}")
-            } else {
-                name.to_owned()
-            }
-        };
-        let parameters = columns.iter().map(|name| (*name).to_owned());
-        text.write_record(
-            [own("chunk")]
-                .into_iter()
-                .chain(parameters)
-                .chain(OUTCOME.map(own)),
-        )
-        .map_err(failed)?;
-
-        let chunks = select_chunks(connection, &job, selector)?;
-        let mut list = connection.last_line_list(&chunks);
-        let mut values = Vec::new();
-        let mut exit = 0;
-        for chunk in chunks {
-            let number = job.array.number(chunk.chunk);
-            let row = table.row(number)?;
-            let last_line = match connection.last_line(&mut list, &chunk) {
-                Err(error @ ClientError::Refused { .. }) => {
-                    let name = format!("{}.{number}", job.number);
-                    eprint(&format!("zg: cannot read the output of {name}: {error}\n"));
-                    exit = 1;
-                    None
-                }
-                read => read?,
-            };
-            let outcome = outcome(&chunk, last_line);
-
-            let cells = row
-                .0
-                .iter()
-                .map(|(_, cell)| cell.clone())
-                .chain(outcome.iter().map(cell));
-            text.write_record([number.to_string().into_bytes()].into_iter().chain(cells))
-                .map_err(failed)?;
-            if output.is_json() {
-                let mut value = json!({ "chunk": number, "row": row_json(&row) });
-                for (name, cell) in OUTCOME.into_iter().zip(outcome) {
-                    value[name] = cell;
-                }
-                values.push(value);
-            }
+        let job = connection.job(&self.chunks.job)?;
+        let chunks = select_chunks(connection, &job, &self.chunks)?;
+        let mut table = connection.result_table(&job, chunks)?;
+        if let Some(column) = &self.sort {
+            let sorted = table.sort(column, self.descending);
+            sorted.map_err(|error| Failure::from(error).hint(""))?;
         }
 
-        text.flush().map_err(ReadError::Output)?;
-        output.value("rows", values.into(), String::new);
-        Ok(exit)
+        if output.is_json() {
+            let rows: Vec<_> = table
+                .rows
+                .iter()
+                .map(|row| shape::result_row(&table, row))
+                .collect();
+            output.object(
+                json!({"columns": shape::result_columns(&table), "rows": rows}),
+                String::new,
+            );
+        } else if io::stdout().is_terminal() {
+            print(aligned(output, &table).trim_end());
+        } else {
+            write_csv(&table).map_err(|error| ReadError::Output(error.into()))?;
+        }
+
+        if table.lacks_fields {
+            eprint(
+                "zg: the last lines have too many different fields, so some are only in last_line\n",
+            );
+        }
+        for (number, why) in &table.unreadable {
+            eprint(&format!(
+                "zg: cannot read the output of {}.{number}: {why}\n",
+                job.number
+            ));
+        }
+        Ok(u8::from(!table.unreadable.is_empty()))
     }
 }
 
-/// The values of the `OUTCOME` columns.
-fn outcome(chunk: &ChunkRecord, last_line: Option<String>) -> [Value; 5] {
-    let result = chunk.result;
-    [
-        json!(chunk.state.word()),
-        json!(result.and_then(|result| result.exit_code)),
-        json!(result.map(|result| (result.duration_us / 1_000) as f64 / 1e3)),
-        json!(result.map(|result| result.max_rss_kib.saturating_mul(1024))),
-        json!(last_line),
-    ]
+fn write_csv(table: &ResultTable) -> Result<(), csv::Error> {
+    let mut text = csv::Writer::from_writer(io::stdout());
+    text.write_record(table.columns.iter().map(|column| &column.name))?;
+    for row in &table.rows {
+        text.write_record(table.columns.iter().map(|column| row.text(column.kind)))?;
+    }
+    Ok(text.flush()?)
 }
 
-fn cell(value: &Value) -> Vec<u8> {
-    match value {
-        Value::Null => Vec::new(),
-        Value::String(text) => text.clone().into_bytes(),
-        number => number.to_string().into_bytes(),
+/// The table for people. Columns of numbers are aligned to the right.
+fn aligned(output: &Output, table: &ResultTable) -> String {
+    let mut headers = Vec::new();
+    let mut rows = vec![Vec::new(); table.rows.len()];
+    for column in &table.columns {
+        let cells: Vec<String> = table
+            .rows
+            .iter()
+            .map(|row| cell(row, column.kind))
+            .collect();
+        if column.kind == ColumnKind::LAST_LINE && cells.iter().all(String::is_empty) {
+            continue;
+        }
+
+        let is_numeric = cells
+            .iter()
+            .all(|it| it.is_empty() || it.parse::<f64>().is_ok());
+        let name = printable(column.name.as_bytes());
+        headers.push(match column.kind.word() {
+            "memory_bytes" => ">memory".to_owned(),
+            _ if is_numeric => format!(">{name}"),
+            _ => name,
+        });
+        for (row, cell) in rows.iter_mut().zip(cells) {
+            row.push(cell);
+        }
+    }
+
+    let headers: Vec<&str> = headers.iter().map(String::as_str).collect();
+    output.table(&headers, &rows)
+}
+
+fn cell(row: &ResultRow, column: ColumnKind) -> String {
+    match column.word() {
+        "last_line" if row.has_fields() => String::new(),
+        "memory_bytes" => row.value(column).as_u64().map_or(String::new(), size_text),
+        _ => printable(&row.text(column)),
     }
 }

@@ -1,6 +1,6 @@
 //! `zg join`: adds this machine to a cluster, as whatever its invitation is for.
 
-mod newcomer;
+pub mod newcomer;
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -9,18 +9,15 @@ use std::process::Command;
 use clap::Args;
 use client::escape::quoted;
 use client::report::Failure;
-use launch::layout;
 use launch::ready::PROBE_INTERVAL;
 use launch::unit::SystemdUnit;
 use node::Invitation;
 use node::invitation::{InvitationFile, JOIN_VARIABLE};
-use node::join::JoinOptions;
 use node::program::PlaceArguments;
 use terminal::context::{CommandResult, Context};
 use wire::{ErrorCode, Role};
 use worker::command_line::WorkerOptions;
 
-use super::server::init::node_name;
 use super::server::run::prepare_server;
 use newcomer::Newcomer;
 
@@ -82,9 +79,10 @@ impl JoinCommand {
             ..self.place.clone()
         };
         let masters = invitation.masters.clone();
-        let settings = place.settle(role, || Ok(InvitationFile::Single(invitation)))?;
+        let via = self.worker.via();
+        let settings = place.settle(role, &via, || Ok(InvitationFile::Single(invitation)))?;
 
-        let mut newcomer = Newcomer::new(place.dir_of(role), role, masters)?;
+        let mut newcomer = Newcomer::new(place.dir_of(role), role, masters, via)?;
         service.install(
             &[
                 vec![role.word().into(), settings.display().to_string()],
@@ -140,32 +138,13 @@ pub fn join_as_server(
     is_service: bool,
 ) -> CommandResult {
     let server = prepare_server(place.dir.as_deref(), is_service)?;
-    let missing = invitations
-        .iter()
-        .filter(|invitation| !server.dir_of(invitation.role).is_complete());
-    let missing: Vec<&Invitation> = missing.collect();
-    if missing.is_empty() {
+    let is_new = server.dir.join(invitations, place)?;
+    if !is_new {
         context.output.note(&format!(
             "{} has a server already, so the invitation is not used",
-            quoted(&server.dir)
+            quoted(&server.dir.0)
         ));
     }
 
-    let lock = layout::lock(&layout::open_kept(&server.dir)?)?;
-    for invitation in &missing {
-        server.check_cluster(invitation)?;
-        let name = Some(node_name(place, invitation.role));
-        let local_master = server.local_master()?;
-        invitation.accept(
-            &server.dir_of(invitation.role),
-            &JoinOptions {
-                name,
-                local_master,
-                ..place.join_options()
-            },
-        )?;
-    }
-    drop(lock);
-
-    server.start(place.address.as_deref(), !missing.is_empty())
+    server.start(place.address.as_deref(), is_new)
 }

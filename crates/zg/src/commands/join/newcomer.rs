@@ -5,13 +5,14 @@
 
 use std::fs;
 use std::io::{self, IsTerminal};
+use std::net::TcpStream;
 use std::thread;
 
 use client::report::Failure;
 use client::{ClientError, Cluster, Connection};
 use launch::layout::BoundEndpoints;
 use launch::ready::READY_TIMEOUT;
-use node::dial::{Dialed, dial};
+use node::Via;
 use node::directory::ProcessDir;
 use node::settings::Server;
 use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
@@ -43,7 +44,12 @@ pub struct Newcomer {
 
 impl Newcomer {
     /// Prepares to watch the node in a complete directory. `masters` are those of its invitation.
-    pub fn new(dir: ProcessDir, role: Role, mut masters: Vec<Server>) -> Result<Self, Failure> {
+    pub fn new(
+        dir: ProcessDir,
+        role: Role,
+        mut masters: Vec<Server>,
+        via: Via,
+    ) -> Result<Self, Failure> {
         let certificate = dir.certificate(role, "")?;
         let node = certificate
             .node()
@@ -64,6 +70,7 @@ impl Newcomer {
         let mut connection = Connection::open(Cluster {
             dir: dir.0.clone(),
             masters,
+            via,
             certificate,
             node,
         })?;
@@ -82,7 +89,8 @@ impl Newcomer {
     /// True once a new boot has registered. A gateway does not register, so it only has to listen.
     pub fn is_up(&mut self) -> bool {
         if self.role == Role::Gateway {
-            return BoundEndpoints::of(&self.dir).is_ok_and(|it| dial(&it.bind) == Dialed::Open);
+            return BoundEndpoints::of(&self.dir)
+                .is_ok_and(|it| TcpStream::connect(it.bind).is_ok());
         }
         record_of(&mut self.connection, self.node)
             .is_some_and(|record| is_new_boot(&record, self.earlier_boot))
@@ -187,7 +195,7 @@ fn is_new_boot(record: &NodeRecord, earlier_boot: Option<BootNonce>) -> bool {
 }
 
 /// Waits until a worker has dialed the addresses of the cluster. Masters of 0.1.0 have no survey.
-fn wait_for_survey(
+pub fn wait_for_survey(
     connection: &mut Connection,
     node: NodeId,
 ) -> Result<Option<Survey>, ClientError> {

@@ -37,6 +37,7 @@ impl RecoverCommand {
             key: certificate.public,
         }];
         let mut connection = Connection::open(Cluster {
+            via: node::Via::default(),
             dir: config.dir,
             masters,
             certificate,
@@ -44,6 +45,6 @@ impl RecoverCommand {
         })?;
         let invitation =
             connection.invite(Role::Client, AccountId::First, 1, Duration::from_secs(600))?;
-        log_in(context, &invitation, None)
+        log_in(context, &invitation, None, &node::Via::default())
     }
 }

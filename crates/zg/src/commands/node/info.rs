@@ -2,6 +2,7 @@
 
 use clap::Args;
 use client::escape::{printable, quoted};
+use client::machine::ServerNodes;
 use client::quantity::{age_text, size_text};
 use client::shape;
 use serde_json::{Value, json};
@@ -13,9 +14,10 @@ use wire::record::{InputCounts, NodeHealth, NodeRecord};
 use wire::resources::{WHOLE, thousandths_text};
 use wire::survey::Survey;
 
+use super::list;
 use crate::ui::nodes::{select_node, served, state_word};
 
-/// Show the details of a node
+/// Show the details of a node, or the processes of a server
 #[derive(Args)]
 pub struct InfoCommand {
     /// Name of the node, or the beginning of its ID
@@ -27,6 +29,17 @@ impl InfoCommand {
         let name = &self.node;
 
         let mut connection = context.connect()?;
+        let nodes = connection.nodes()?;
+        let servers = ServerNodes::among(&nodes);
+        let server = servers.iter().find(|server| server.name() == name);
+        if let Some(server) = server.filter(|_| nodes.iter().all(|node| node.name != *name)) {
+            let rows: Vec<Vec<String>> = server.nodes().map(list::row).collect();
+            let values = server.nodes().map(shape::node).collect();
+            let output = &context.output;
+            output.value("nodes", values, || output.table(&list::HEADERS, &rows));
+            return Ok(0);
+        }
+
         let node = select_node(&mut connection, name)?;
         let inputs = connection
             .inputs()?

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use client::escape::printable;
+use client::machine::ServerNodes;
 use client::quantity::{cpus_text, size_text};
 use client::shape;
 use terminal::context::{CommandResult, Context};
@@ -10,7 +11,15 @@ use wire::record::NodeRecord;
 use crate::ui::ids;
 use crate::ui::nodes::{served, state_word};
 
-/// List all nodes
+pub const HEADERS: [&str; 12] = [
+    "NAME", "ROLE", "STATE", "DUTY", ">PID", ">CPUS", ">MEMORY", ">GPUS", "SERVES", "VERSION",
+    "ENDPOINT", "ID",
+];
+
+/// List all servers and nodes
+///
+/// A server is one line. For its processes: zg node info SERVER. With --json and --quiet, each
+/// process is listed.
 #[derive(Args)]
 pub struct ListCommand;
 
@@ -23,29 +32,61 @@ impl ListCommand {
                 return ids::lines(nodes.iter().map(|node| node.node));
             }
 
-            let rows: Vec<Vec<String>> = nodes.iter().map(row).collect();
-            let headers = [
-                "NAME", "ROLE", "STATE", "DUTY", ">PID", ">CPUS", ">MEMORY", ">GPUS", "SERVES",
-                "VERSION", "ENDPOINT", "ID",
-            ];
-            output.table(&headers, &rows)
+            let servers = ServerNodes::among(&nodes);
+            let mut rows: Vec<Vec<String>> = servers.iter().map(server_row).collect();
+            let in_servers: Vec<&NodeRecord> =
+                servers.iter().flat_map(ServerNodes::nodes).collect();
+            rows.extend(
+                nodes
+                    .iter()
+                    .filter(|node| !in_servers.contains(node))
+                    .map(row),
+            );
+            output.table(&HEADERS, &rows)
         });
         Ok(0)
     }
 }
 
-fn row(node: &NodeRecord) -> Vec<String> {
-    let duty = match (node.is_leader, node.is_primary, node.is_learner) {
+/// The row of its master, with the name, state and duties of the whole server.
+fn server_row(server: &ServerNodes<'_>) -> Vec<String> {
+    let state = state_word(server.master);
+    let state = match server.nodes().all(|node| state_word(node) == state) {
+        true => state.to_owned(),
+        false => {
+            let unwell = server.nodes().filter(|node| state_word(node) != "up");
+            let states = unwell.map(|node| format!("{}:{}", node.role, state_word(node)));
+            Vec::from_iter(states).join(",")
+        }
+    };
+    let duties = server.nodes().map(duty).filter(|duty| !duty.is_empty());
+
+    let own = [
+        printable(server.name().as_bytes()),
+        "server".into(),
+        state,
+        Vec::from_iter(duties).join(","),
+        "-".into(),
+    ];
+    let of_master = row(server.master).split_off(own.len());
+    own.into_iter().chain(of_master).collect()
+}
+
+fn duty(node: &NodeRecord) -> &'static str {
+    match (node.is_leader, node.is_primary, node.is_learner) {
         (true, ..) => "leader",
         (_, true, _) => "primary",
         (.., true) => "learner",
         (false, false, false) => "",
-    };
+    }
+}
+
+pub fn row(node: &NodeRecord) -> Vec<String> {
     vec![
         printable(node.full_name().as_bytes()),
         node.role.word().to_owned(),
         state_word(node).to_owned(),
-        duty.to_owned(),
+        duty(node).to_owned(),
         node.pid.to_string(),
         if node.cpus_milli == 0 {
             "-".into()

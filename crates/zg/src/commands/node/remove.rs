@@ -1,18 +1,23 @@
 //! `zg node remove`.
 
 use clap::Args;
+use client::machine::Machine;
 use client::report::Failure;
+use client::{ClientError, Connection};
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
+use wire::Role;
 
+use crate::commands::up::record::UpRecord;
 use crate::ui::nodes::select_node;
 
-/// Remove a node that will never come back
+/// Remove a machine or a node that will never come back
 ///
-/// Its key is refused from now on. Files that a storage node had are copied again from other nodes.
+/// A machine is removed with its server, its worker and all their keys. Those are refused from now
+/// on. Files that a storage node had are copied again from other nodes.
 #[derive(Args)]
 pub struct RemoveCommand {
-    /// Name of the node, or the beginning of its ID
+    /// Name of the machine or of the node, or the beginning of the node's ID
     node: String,
     /// Accept the loss of files that only this node had
     #[arg(long)]
@@ -24,14 +29,55 @@ impl RemoveCommand {
         let name = &self.node;
 
         let mut connection = context.connect()?;
-        let node = select_node(&mut connection, name)?;
+        let nodes = connection.nodes()?;
+        let mut machine =
+            Machine::named(name, &nodes, connection.own_account()?).map_err(refused)?;
+        let mut record = UpRecord::load(&connection.cluster().dir)?;
+        let listed = record.as_mut().and_then(|record| record.take_machine(name));
+
+        let is_one_node = machine.nodes.iter().all(|node| node.name == *name);
+        if is_one_node && listed.is_none() {
+            return self.remove_node(context, &mut connection);
+        }
+
+        // A worker that has stopped cleanly is not among the nodes.
+        machine
+            .keys
+            .extend(listed.as_ref().and_then(|it| it.worker_key()));
+        let revoked = connection
+            .forget_machine(&machine, self.force)
+            .map_err(refused)?;
+        if let Some(record) = record.filter(|_| listed.is_some()) {
+            record.save(&connection.cluster().dir)?;
+        }
+
+        let names: Vec<&str> = machine.nodes.iter().map(|node| &*node.name).collect();
+        let value = json!({"name": name, "nodes": names});
+        context.output.value("machine", value, || {
+            let mut text = format!("{name} was removed, with its processes and keys\n");
+            if revoked.contains(&Role::Client) {
+                text +=
+                    "the invitations and tokens that its operator's key has made are revoked too\n";
+            }
+            text
+        });
+        Ok(0)
+    }
+
+    fn remove_node(&self, context: &Context, connection: &mut Connection) -> CommandResult {
+        let node = select_node(connection, &self.node)?;
         connection
             .forget_node(node.node, self.force)
-            .map_err(|error| Failure::from(error).hint("See: zg node list"))?;
+            .map_err(refused)?;
+
         let value = json!({"id": node.node.to_string(), "name": node.name});
         context.output.value("node", value, || {
             format!("{} was removed\n", node.full_name())
         });
         Ok(0)
     }
+}
+
+fn refused(error: ClientError) -> Failure {
+    Failure::from(error).hint("See: zg node list")
 }

@@ -6,7 +6,7 @@ use client::escape::quoted;
 use client::report::Failure;
 use launch::layout::LOOPBACK;
 use node::directory::{ProcessDir, SETTINGS};
-use node::{Announcer, Certificate};
+use node::{Announcer, Certificate, HostAddress};
 use wire::{ErrorCode, NodeId, Role};
 
 pub fn invalid(message: impl ToString) -> Failure {
@@ -47,10 +47,10 @@ pub fn load_master(settings: &Path) -> Result<(master::Config, Certificate, Node
 pub fn endpoints_of(config: &master::Config) -> [String; 2] {
     let others = Announcer::new(config.address.as_deref(), [])
         .endpoint(config.endpoint.as_deref(), &config.bind);
-    let is_on_all = config.bind.contains("//0.0.0.0:") || config.bind.contains("//[::]:");
+    let is_on_all = HostAddress::split(&config.bind).is_some_and(HostAddress::is_on_all_interfaces);
     [
         if is_on_all {
-            Announcer::new(Some(LOOPBACK), []).endpoint(None, &config.bind)
+            node::with_host(&config.bind, LOOPBACK)
         } else {
             config.bind.clone()
         },

@@ -11,7 +11,7 @@ use clap::Args;
 use client::escape::quoted;
 use client::report::Failure;
 use launch::layout::{self, Layout, Place, PlaceKind};
-use launch::server::SERVER_ROLES;
+use launch::server_dir::SERVER_ROLES;
 use master::core::Backup;
 use master::core::state::{State, UsedNumbers};
 use master::shell::programs::own_build;
@@ -41,7 +41,7 @@ const CARRIED_OVER: [&str; 6] = [
     "retention",
 ];
 
-/// Found the cluster again, from a backup or from one surviving master
+/// Found the cluster again, from a backup or one surviving master
 ///
 /// Stop all masters first. The cluster goes on with one master, and everything after the backup is
 /// lost. Nodes need no restart. Nothing is deleted until you run `zg cluster resume-deletion`.
@@ -209,7 +209,7 @@ impl RestoreCommand {
 
         let dir = ProcessDir(settings.parent().expect("it is a file").to_owned());
         if let Some(address) = &self.address {
-            dir.set_address(address)?;
+            dir.set_address(Some(address))?;
         }
 
         let now = Clock::new().wall();

@@ -1,17 +1,13 @@
 //! `zg server init`.
 
-use std::path::Path;
-
 use clap::Args;
 use client::escape::quoted;
 use client::report::Failure;
-use launch::layout::{Layout, Place, PlaceKind};
-use launch::server::SERVER_ROLES;
+use launch::server_dir::ServerDir;
 use node::Announcer;
 use node::directory::host_name;
 use node::program::PlaceArguments;
 use terminal::context::{CommandResult, Context};
-use wire::Role;
 
 use super::run::prepare_server;
 use crate::commands::cluster::known::use_new_cluster;
@@ -35,7 +31,7 @@ impl InitCommand {
         let Self { place, service } = self;
 
         let server = prepare_server(place.dir.as_deref(), service)?;
-        let is_new = !server.dir.join("cluster.toml").exists() && !server.has_joined();
+        let is_new = !server.dir.is_founder() && !server.dir.has_joined();
         if is_new {
             found(context, &server.dir, &place)?;
         }
@@ -44,17 +40,9 @@ impl InitCommand {
 }
 
 /// Writes the files of a new cluster, and makes it the one that commands use.
-fn found(context: &Context, dir: &Path, place: &PlaceArguments) -> Result<(), Failure> {
-    let place_of = |role: Role| Place {
-        name: node_name(place, role),
-        folder: role.word().into(),
-        role,
-        location: PlaceKind::Here {
-            address: place.address.clone(),
-            port: None,
-        },
-    };
-    let layout = Layout::init(dir, SERVER_ROLES.map(place_of).into(), None)?;
+fn found(context: &Context, server: &ServerDir, place: &PlaceArguments) -> Result<(), Failure> {
+    let layout = server.found(place)?;
+    let dir = &server.0;
 
     let master = &layout.nodes[0];
     let endpoint = Announcer::new(place.address.as_deref(), []).endpoint(None, &master.bind);
@@ -73,8 +61,4 @@ fn found(context: &Context, dir: &Path, place: &PlaceArguments) -> Result<(), Fa
         .output
         .note("to add machines: zg invite worker, or zg invite server --uses 2");
     Ok(())
-}
-
-pub fn node_name(place: &PlaceArguments, role: Role) -> String {
-    format!("{}-{role}", place.name.clone().unwrap_or_else(host_name))
 }

@@ -26,8 +26,7 @@ impl RunCommand {
 
 pub fn prepare_server(dir: Option<&Path>, is_service: bool) -> Result<ServerStart, Failure> {
     if !role::is_built_in(Role::Gateway) {
-        return Err(Failure::usage("this zg was built without the gateway")
-            .hint("Use cargo build --release"));
+        return Err(role::built_without_gateway());
     }
     ServerStart::new(dir, is_service, role::check_settings)
 }

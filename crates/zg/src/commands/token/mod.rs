@@ -1,9 +1,8 @@
-//! `zg token`: access tokens for the REST API and the web page.
+//! `zg token`: access tokens for a shared gateway.
 
 mod add;
 mod list;
 mod remove;
-mod show;
 
 use clap::Subcommand;
 use terminal::context::{CommandResult, Context};
@@ -12,7 +11,6 @@ use terminal::context::{CommandResult, Context};
 pub enum TokenCommand {
     #[command(visible_alias = "new")]
     Add(add::AddCommand),
-    Show(show::ShowCommand),
     List(list::ListCommand),
     #[command(visible_alias = "revoke")]
     Remove(remove::RemoveCommand),
@@ -22,7 +20,6 @@ impl TokenCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         match self {
             Self::Add(command) => command.execute(context),
-            Self::Show(command) => command.execute(context),
             Self::List(command) => command.execute(context),
             Self::Remove(command) => command.execute(context),
         }

@@ -5,7 +5,7 @@ mod reuse;
 
 use clap::Args;
 use client::escape::printable;
-use client::reason::WaitReason;
+use client::reason::{Failures, WaitReason};
 use client::report::Failure;
 use client::{Connection, JobSelector, shape};
 use serde_json::Value;
@@ -16,6 +16,9 @@ use wire::record::JobRecord;
 use crate::ui::jobs::{Jobs, one_or_all};
 use crate::ui::{progress, sandbox};
 use reuse::Reuse;
+
+/// Number of failure groups that are printed.
+const GROUPS_MAX: usize = 10;
 
 /// Explain why a job is waiting, and summarize its failures
 #[derive(Args)]
@@ -75,33 +78,7 @@ fn explain(connection: &mut Connection, job: &JobRecord) -> Result<(Value, Strin
         text += &format!("{}\n", printable(line.as_bytes()));
     }
 
-    let table = if failures.is_empty() {
-        None
-    } else {
-        connection.table_of(job).ok()
-    }
-    .unwrap_or_default();
-    for group in failures {
-        let (chunk, line) = group.example;
-        let chunk = progress::chunk_name(&table, chunk);
-        let line = if line.is_empty() {
-            String::new()
-        } else {
-            format!(": {}", printable(line.as_bytes()))
-        };
-        text += &format!(
-            "{} failed with {}, e.g. chunk {chunk}{line}\n",
-            group.count, group.cause
-        );
-        if group.cause == Cause::WorkerEnded.word() {
-            text += &format!("  {}\n", progress::WORKER_ENDED);
-        } else if let Some(worker) = group.only_worker.map(|name| printable(name.as_bytes())) {
-            text += &format!(
-                "  all of them on {worker}, which finished none; to avoid it: --exclude-node {worker}\n"
-            );
-        }
-    }
-
+    text += &failures_text(connection, job, &failures);
     text.extend(difference.map(|difference| difference + "\n"));
     if job.state.is_terminal() && job.counts.failed > 0 {
         let command = format!("zg job resubmit {}.failed --with-dependents", job.number);
@@ -110,4 +87,56 @@ fn explain(connection: &mut Connection, job: &JobRecord) -> Result<(Value, Strin
         text += "to rerun them after you have changed a file: the same command with --resume\n";
     }
     Ok((value, text))
+}
+
+fn failures_text(connection: &mut Connection, job: &JobRecord, failures: &Failures) -> String {
+    if failures.groups.is_empty() {
+        return String::new();
+    }
+    let table = connection.table_of(job).unwrap_or_default();
+    let (shown, others) = failures
+        .groups
+        .split_at(failures.groups.len().min(GROUPS_MAX));
+
+    let mut text = String::new();
+    for group in shown {
+        let (chunk, line) = &group.example;
+        text += &format!("{}\n  ", group.summary(failures.sample.is_some()));
+        if !group.message.is_empty() {
+            text += &format!("{}, ", group.cause);
+        }
+        text += &format!("e.g. chunk {}", progress::chunk_name(&table, *chunk));
+        if *line != group.message {
+            text += &format!(": {}", printable(line.as_bytes()));
+        }
+        text.push('\n');
+
+        if group.cause == Cause::WorkerEnded.word() {
+            text += &format!("  {}\n", progress::WORKER_ENDED);
+        } else if let Some(worker) = group
+            .only_worker
+            .as_ref()
+            .map(|it| printable(it.as_bytes()))
+        {
+            text += &format!(
+                "  all of them on {worker}, which finished none; to avoid it: --exclude-node {worker}\n"
+            );
+        }
+    }
+
+    if !others.is_empty() {
+        let count: u64 = others.iter().map(|group| group.count).sum();
+        text += &format!(
+            "{count} failed with {} rarer errors. See: zg table {}.failed\n",
+            others.len(),
+            job.number
+        );
+    }
+    if let Some(sample) = failures.sample {
+        text += &format!(
+            "this is from a sample of {sample} of the {} failed chunks\n",
+            job.counts.failed
+        );
+    }
+    text
 }

@@ -1,0 +1,126 @@
+//! Reads the last lines that chunks have written.
+
+use wire::record::ChunkRecord;
+use wire::{ChunkState, FileAddress, OutputStream};
+
+use crate::{ClientError, Connection, ReadList};
+
+/// Number of bytes at the end of a stream that are searched for each of its last lines.
+const LINE_SIZE: u64 = 1 << 10;
+/// The same for a longer line that may be an error or a JSON object.
+const LONG_LINE_SIZE: u64 = 256 << 10;
+
+/// The last line of a chunk, or why its output cannot be read.
+pub(crate) type LastLine = Result<Option<String>, String>;
+
+impl Connection {
+    /// The last lines that a chunk has written to a stream; none if storage does not answer.
+    pub fn last_lines(
+        &mut self,
+        chunk: &ChunkRecord,
+        stream: OutputStream,
+        count: usize,
+    ) -> Vec<String> {
+        let end = end_of(chunk, stream, LINE_SIZE * count as u64);
+        let bytes = end.and_then(|end| self.read_bytes(end).ok());
+        last_lines_in(&bytes.unwrap_or_default(), count)
+    }
+
+    /// For each chunk, the last line of its standard error if it has failed and has one, or else
+    /// that of its standard output.
+    pub(crate) fn last_line_of_each(
+        &mut self,
+        chunks: &[ChunkRecord],
+    ) -> Result<Vec<LastLine>, ClientError> {
+        let ends = chunks.iter().flat_map(|chunk| ends_of(chunk, LINE_SIZE));
+        let mut list = self.piece_list(ends);
+        let mut lines = Vec::with_capacity(chunks.len());
+        let mut cut = Vec::new();
+        for (position, chunk) in chunks.iter().enumerate() {
+            let (line, is_cut) = self.last_line(&mut list, chunk, LINE_SIZE)?;
+            let is_object = matches!(&line, Ok(Some(text)) if text.ends_with('}'));
+            if is_cut && (is_object || chunk.state == ChunkState::Failed) {
+                cut.push(position);
+            }
+            lines.push(line);
+        }
+
+        let ends = cut
+            .iter()
+            .flat_map(|position| ends_of(&chunks[*position], LONG_LINE_SIZE));
+        let mut list = self.piece_list(ends);
+        for position in cut {
+            let (line, is_cut) = self.last_line(&mut list, &chunks[position], LONG_LINE_SIZE)?;
+            if !is_cut {
+                lines[position] = line.map(|line| line.map(shortened));
+            }
+        }
+        Ok(lines)
+    }
+
+    /// Also returns true if the line may begin before the last `size` bytes.
+    fn last_line(
+        &mut self,
+        list: &mut ReadList,
+        chunk: &ChunkRecord,
+        size: u64,
+    ) -> Result<(LastLine, bool), ClientError> {
+        for end in ends_of(chunk, size) {
+            let mut bytes = Vec::new();
+            match self
+                .read_piece(list, end, &mut bytes)
+                .map_err(ClientError::from)
+            {
+                Err(error @ ClientError::Refused { .. }) => {
+                    return Ok((Err(error.to_string()), false));
+                }
+                read => read?,
+            };
+
+            if let Some(line) = last_lines_in(&bytes, 1).pop() {
+                let has_beginning = bytes.trim_ascii_end().iter().any(|it| b"\r\n".contains(it));
+                let is_cut = bytes.len() as u64 == size && !has_beginning;
+                return Ok((Ok(Some(line)), is_cut));
+            }
+        }
+        Ok((Ok(None), false))
+    }
+}
+
+/// The beginning of a long line, or all of it if it may be a JSON object.
+fn shortened(mut line: String) -> String {
+    let end = line.floor_char_boundary(LINE_SIZE as usize);
+    if end < line.len() && !line.trim_start().starts_with('{') {
+        line.replace_range(end.., "…");
+    }
+    line
+}
+
+/// The pieces in which the last line of a chunk is searched, in order.
+fn ends_of(chunk: &ChunkRecord, size: u64) -> impl Iterator<Item = FileAddress> {
+    let error =
+        end_of(chunk, OutputStream::Error, size).filter(|_| chunk.state == ChunkState::Failed);
+    error
+        .into_iter()
+        .chain(end_of(chunk, OutputStream::Output, size))
+}
+
+/// The last `size` bytes of a stream.
+fn end_of(chunk: &ChunkRecord, stream: OutputStream, size: u64) -> Option<FileAddress> {
+    let address = chunk.result?.bundle?.stream(stream)?;
+    let (_, length) = address.piece?;
+    address.skip(length.saturating_sub(size))
+}
+
+fn last_lines_in(bytes: &[u8], count: usize) -> Vec<String> {
+    let text = String::from_utf8_lossy(bytes);
+    // A progress bar overwrites its line.
+    let shown = |line: &str| {
+        line.rsplit('\r')
+            .find(|part| !part.is_empty())
+            .unwrap_or_default()
+            .to_owned()
+    };
+    let lines: Vec<String> = text.trim_end().lines().map(shown).collect();
+    lines[lines.len().saturating_sub(count)..].to_vec()
+}

@@ -1,0 +1,158 @@
+//! The gateway of one person, which `zg ui` runs. It acts with her key, so the cluster needs no
+//! token for it.
+//!
+//! On a port, a random token is the first segment of every path. It lives only as long as the
+//! process that holds the port, so it is worthless to whoever takes the port later. A cookie would
+//! not do: browsers send it to every port of a host. On a Unix socket, the permissions of the
+//! socket's directory keep others out.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use axum::extract::Request;
+use client::Connection;
+use client::usage::name_in_ledger;
+use wire::query::GetOwnAccount;
+use wire::{ErrorCode, Scope};
+
+use crate::access::bearer;
+use crate::config::{Config, Error};
+use crate::listener::LimitedListener;
+use crate::problem::Problem;
+use crate::proxy::Proxy;
+use crate::server::{self, Gateway};
+use crate::token::{AccessToken, TokenOwner};
+
+/// Whom a personal gateway acts for, and whom it admits.
+pub(crate) struct Person {
+    pub(crate) caller: TokenOwner,
+    /// `None` on a Unix socket.
+    token: Option<String>,
+    /// Called after a job was submitted.
+    pub(crate) on_submitted: Box<dyn Fn() + Send + Sync>,
+}
+
+impl Person {
+    /// Fails unless the request has the token, in its path or in its `Authorization` header.
+    pub(crate) fn admit(&self, request: &Request) -> Result<(), Problem> {
+        let Some(token) = &self.token else {
+            return Ok(());
+        };
+
+        // Comparing hashes takes the same time for all wrong tokens.
+        let is_token = |text: &str| {
+            content::hash_bytes(text.as_bytes()) == content::hash_bytes(token.as_bytes())
+        };
+        let in_path = request.uri().path().split('/').nth(1);
+        if in_path
+            .into_iter()
+            .chain(bearer(request.headers()))
+            .any(is_token)
+        {
+            return Ok(());
+        }
+        Err(Problem::new(
+            ErrorCode::Unauthorized,
+            "this address lacks the token of zg ui",
+        )
+        .hint("Open the address that zg ui has printed"))
+    }
+}
+
+/// A personal gateway that is about to serve.
+pub struct PersonalGateway {
+    connection: Connection,
+    caller: TokenOwner,
+    /// The directory for unfinished uploads.
+    upload_dir: PathBuf,
+}
+
+impl PersonalGateway {
+    /// Asks the cluster whose key `connection` has. `upload_dir` must be private, or not exist yet.
+    pub fn new(
+        mut connection: Connection,
+        upload_dir: PathBuf,
+    ) -> Result<Self, client::ClientError> {
+        let own = connection.ask(&GetOwnAccount)?;
+        let caller = TokenOwner {
+            account: name_in_ledger(own.account),
+            is_operator: own.is_operator(),
+            scope: if own.is_operator() {
+                Scope::Admin
+            } else {
+                Scope::Write
+            },
+            ends_at: None,
+            // The connections of a personal gateway have her own key.
+            token: AccessToken([0; 32]),
+        };
+        Ok(Self {
+            connection,
+            caller,
+            upload_dir,
+        })
+    }
+
+    /// Serves on a free port of the loopback address, until SIGTERM or SIGINT. `on_ready` gets the
+    /// address of the page, which contains the token.
+    pub fn serve_on_loopback(
+        self,
+        on_ready: impl FnOnce(&str),
+        on_submitted: impl Fn() + Send + Sync + 'static,
+    ) -> Result<(), Error> {
+        let secret = node::Certificate::new().secret.expect("it was just made");
+        let token = wire::hex(&secret[..16]);
+
+        server::runtime()?.block_on(async {
+            let listener =
+                LimitedListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await?;
+            let page = format!("http://{}/{token}/", listener.address()?);
+            let gateway = self.gateway(
+                Some(Proxy::try_from(page.clone())?),
+                Some(token),
+                Box::new(on_submitted),
+            );
+
+            let handle = server::stop_on_signals()?;
+            on_ready(&page);
+            server::serve_http(gateway, listener, handle, None).await
+        })
+    }
+
+    /// Serves on a Unix socket until `wait_for_end` returns.
+    pub fn serve_on_socket(
+        self,
+        listener: UnixListener,
+        wait_for_end: impl FnOnce(),
+    ) -> Result<(), Error> {
+        let runtime = server::runtime()?;
+        let entered = runtime.enter();
+        listener.set_nonblocking(true)?;
+        let listener = tokio::net::UnixListener::from_std(listener)?;
+        let app = server::app(self.gateway(None, None, Box::new(|| {})));
+        runtime.spawn(axum::serve(listener, app).into_future());
+        drop(entered);
+
+        wait_for_end();
+        runtime.shutdown_background();
+        Ok(())
+    }
+
+    fn gateway(
+        self,
+        proxy: Option<Proxy>,
+        token: Option<String>,
+        on_submitted: Box<dyn Fn() + Send + Sync>,
+    ) -> Arc<Gateway> {
+        let cluster = self.connection.cluster().clone();
+        let config = Config::personal(cluster.dir.clone(), self.upload_dir, proxy);
+        let person = Person {
+            caller: self.caller,
+            token,
+            on_submitted,
+        };
+        Arc::new(Gateway::new(&config, cluster, Some(person)))
+    }
+}

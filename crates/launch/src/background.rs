@@ -1,0 +1,190 @@
+//! Keeps a server or a worker running after the user has logged out: as a systemd unit where that
+//! lasts, and otherwise as a detached process.
+//!
+//! A process is recognized by its user and its arguments, which name its directory. So there is no
+//! file with its id that could be stale, or lost with the data.
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use client::report::Failure;
+use node::Clock;
+use node::directory::ProcessDir;
+use rustix::process::{Pid, Signal, geteuid, kill_process, setsid};
+use wire::ErrorCode;
+
+use crate::ready::PROBE_INTERVAL;
+use crate::server::run_arguments;
+use crate::server_dir::ServerDir;
+use crate::supervisor::last_lines;
+use crate::unit::SystemdUnit;
+
+/// Time between SIGTERM and SIGKILL, as in the units.
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time for a killed process to end.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// What these variables name ends with the session, or belongs to another cluster.
+const SESSION_VARIABLES: [&str; 4] = [
+    "XDG_RUNTIME_DIR",
+    "DBUS_SESSION_BUS_ADDRESS",
+    "SSH_AUTH_SOCK",
+    node::settings::MASTERS_VARIABLE,
+];
+
+/// A server or a worker that may or may not run.
+pub struct Background {
+    /// `server` or `worker`.
+    kind: &'static str,
+    dir: PathBuf,
+    /// The arguments of `zg`.
+    arguments: Vec<String>,
+}
+
+impl Background {
+    pub fn server(dir: &ServerDir) -> Self {
+        Self {
+            kind: "server",
+            dir: dir.0.clone(),
+            arguments: run_arguments(dir),
+        }
+    }
+
+    pub fn worker(dir: &ProcessDir) -> Self {
+        Self {
+            kind: "worker",
+            dir: dir.0.clone(),
+            arguments: vec!["worker".into(), dir.settings().display().to_string()],
+        }
+    }
+
+    pub fn is_running(&self) -> bool {
+        !self.processes().is_empty()
+    }
+
+    /// Starts it with the running program, unless it runs.
+    pub fn start(&self) -> Result<(), Failure> {
+        if self.is_running() {
+            return Ok(());
+        }
+        match self.unit().filter(SystemdUnit::outlive_logout) {
+            Some(unit) => unit.install(&self.arguments),
+            None => self.detach(),
+        }
+    }
+
+    /// Stops it, and waits until it has ended. It does not start at the next boot either.
+    pub fn stop(&self) -> Result<(), Failure> {
+        if let Some(unit) = self.installed_unit() {
+            unit.disable()?;
+        }
+
+        let clock = Clock::new();
+        for (signal, timeout) in [(Signal::TERM, STOP_TIMEOUT), (Signal::KILL, KILL_TIMEOUT)] {
+            for process in self.processes() {
+                // It may just have ended.
+                let _ = kill_process(process, signal);
+            }
+
+            let deadline = clock.now() + timeout;
+            while clock.now() < deadline {
+                if !self.is_running() {
+                    return Ok(());
+                }
+                std::thread::sleep(PROBE_INTERVAL);
+            }
+        }
+        let message = format!("the {} does not stop", self.kind);
+        Err(Failure::new(ErrorCode::TimedOut, message))
+    }
+
+    /// Stops it, and deletes its unit. Its directory stays.
+    pub fn uninstall(&self) -> Result<(), Failure> {
+        self.stop()?;
+        self.installed_unit().map_or(Ok(()), |unit| unit.remove())
+    }
+
+    /// The last lines of its log, and where the rest is.
+    pub fn log_end(&self, count: usize) -> Vec<String> {
+        let (mut lines, hint) = match self.installed_unit() {
+            Some(unit) => (unit.last_lines(count), unit.log_hint()),
+            None => (
+                last_lines(&self.log(), 0, count),
+                format!("Its log is {}", self.log().display()),
+            ),
+        };
+        lines.push(hint);
+        lines
+    }
+
+    /// `None` without systemd, or if the unit's name is taken.
+    fn unit(&self) -> Option<SystemdUnit> {
+        SystemdUnit::prepare(self.kind, &self.dir).ok()
+    }
+
+    fn installed_unit(&self) -> Option<SystemdUnit> {
+        self.unit().filter(SystemdUnit::is_installed)
+    }
+
+    /// The log of a detached process.
+    fn log(&self) -> PathBuf {
+        self.dir.with_added_extension("log")
+    }
+
+    fn detach(&self) -> Result<(), Failure> {
+        let path = self.log();
+        // This fails at the first start.
+        let _ = fs::rename(&path, path.with_added_extension("1"));
+        let open = || {
+            let log = File::options().create(true).append(true).open(&path);
+            log.map_err(|error| Failure::unwritable(&path, &error))
+        };
+
+        let mut command = Command::new(node::program::installed_path());
+        command
+            .args(&self.arguments)
+            .current_dir("/")
+            .stdin(Stdio::null())
+            .stdout(open()?)
+            .stderr(open()?);
+        for name in SESSION_VARIABLES {
+            command.env_remove(name);
+        }
+        // SAFETY: the closure makes one system call, and allocates nothing.
+        unsafe { command.pre_exec(|| Ok(setsid().map(drop)?)) };
+
+        command.spawn().map(drop).map_err(|error| {
+            let message = format!("cannot start the {}: {error}", self.kind);
+            Failure::new(ErrorCode::System, message)
+        })
+    }
+
+    /// This user's processes that have these arguments.
+    fn processes(&self) -> Vec<Pid> {
+        let wanted = self.arguments.join("\0") + "\0";
+
+        let mut found = Vec::new();
+        for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
+            let id = entry.file_name().to_str().and_then(|id| id.parse().ok());
+            let Some(id) = id.and_then(Pid::from_raw) else {
+                continue;
+            };
+            if !entry
+                .metadata()
+                .is_ok_and(|it| it.uid() == geteuid().as_raw())
+            {
+                continue;
+            }
+
+            let words = fs::read(entry.path().join("cmdline")).unwrap_or_default();
+            let arguments = words.splitn(2, |byte| *byte == 0).nth(1);
+            if arguments == Some(wanted.as_bytes()) {
+                found.push(id);
+            }
+        }
+        found
+    }
+}

@@ -1,0 +1,37 @@
+//! `zg ui`.
+
+#[cfg(feature = "gateway")]
+mod serve;
+
+use clap::Args;
+use terminal::context::{CommandResult, Context};
+
+/// Open the web page, and serve it with the REST API until Ctrl-C
+///
+/// It listens on this machine's loopback address only, and acts with your key. The address that it
+/// prints contains a random token, which ends with this command. For the REST API, send that token
+/// in the header `Authorization: Bearer TOKEN`, or keep it in the path.
+#[derive(Args)]
+pub struct UiCommand {
+    /// The job to show first
+    job: Option<String>,
+    /// Serve on a private Unix socket until standard input ends, for the Python package
+    #[arg(long, hide = true, conflicts_with = "job")]
+    socket: bool,
+}
+
+impl UiCommand {
+    #[cfg(not(feature = "gateway"))]
+    pub fn execute(self, _: &Context) -> CommandResult {
+        Err(crate::role::built_without_gateway())
+    }
+
+    #[cfg(feature = "gateway")]
+    pub fn execute(self, context: &Context) -> CommandResult {
+        if self.socket {
+            serve::on_socket(context)
+        } else {
+            serve::on_loopback(context, self.job.as_deref())
+        }
+    }
+}

@@ -1,0 +1,440 @@
+//! `zg up-agent`: the part of `zg up` and `zg down` that runs on each machine.
+//!
+//! It reads one order from standard input, carries it out, and prints what the machine has then.
+//! All its files are in the directory of its own program, except a server that `--dir` has put
+//! elsewhere:
+//!
+//! ```text
+//! zg         the copy of the program
+//! CLUSTER    the id of the cluster
+//! HOST       the host name, by which another name of this machine is recognized
+//! ROOT       present if the worker is root's, in root's directory of the same name
+//! server/    with server.log beside it, unless it is a unit
+//! worker/    likewise
+//! data       with --dir: a link to the directory that has server/, and CLUSTER again
+//! ```
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, symlink};
+use std::path::{Path, PathBuf};
+
+use client::report::Failure;
+use client::{Cluster, Connection};
+use launch::background::Background;
+use launch::layout::LOOPBACK;
+use launch::server_dir::ServerDir;
+use node::Via;
+use node::directory::{ProcessDir, default_dir, host_name};
+use node::invitation::InvitationFile;
+use node::program::PlaceArguments;
+use serde::{Deserialize, Serialize};
+use terminal::context::CommandResult;
+use terminal::output::print;
+use wire::{AccountId, Duration, NodeId, Role};
+
+/// Begins the line with the answer. A login script may print other lines.
+pub const ANSWER_MARK: &str = "zg-up-answer ";
+/// Time for which the invitations of one run are valid.
+pub const INVITATION_LIFETIME: Duration = Duration::from_secs(3_600);
+
+const CLUSTER: &str = "CLUSTER";
+const HOST: &str = "HOST";
+const ROOT: &str = "ROOT";
+/// The file with the highest directory that was created for `--dir`.
+const CREATED: &str = "CREATED";
+const DATA_PREFIX: &str = "ziggurat-";
+const LOG_LINES: usize = 4;
+
+#[derive(Serialize, Deserialize)]
+pub struct Order {
+    /// The id of the cluster.
+    pub cluster: String,
+    /// The directory below which a new server keeps its data.
+    pub dir: Option<PathBuf>,
+    pub step: Step,
+}
+
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Part {
+    Server,
+    Worker,
+}
+
+#[derive(Serialize, Deserialize, Clone)]
+pub enum Step {
+    Inspect,
+    /// Founds the cluster, and starts its first server.
+    Found {
+        is_on_loopback: bool,
+    },
+    /// Answers with an invitation for an operator. Only the founder has a key for that.
+    InviteOperator,
+    /// Completes a server or a worker with the text of an invitation, and starts it. The directories
+    /// of a server's `stale` roles are set aside first.
+    Join {
+        invitation: String,
+        stale: Vec<String>,
+    },
+    /// Restarts a server that was on loopback, on all addresses.
+    LeaveLoopback,
+    Start(Part),
+    Stop(Part),
+    /// Answers with the end of a log.
+    ReadLog(Part),
+    /// Deletes the worker, so that another one can replace it.
+    RemoveWorker,
+    /// Remembers that the worker is root's, for a `zg up` from another computer.
+    NoteRootWorker,
+    Purge,
+}
+
+/// What a machine has.
+#[derive(Serialize, Deserialize, Clone, Debug, Default)]
+pub struct Inventory {
+    /// Equal for two names of the same machine.
+    pub identity: String,
+    /// The cluster to which its server or worker belongs.
+    pub cluster: Option<String>,
+    /// The public key of each process that has a directory, in Z85, by the word for its role.
+    pub keys: BTreeMap<String, String>,
+    /// True if the agent runs as root.
+    pub is_root: bool,
+    pub has_root_worker: bool,
+    pub is_founder: bool,
+    pub is_on_loopback: bool,
+    pub running: Vec<Part>,
+    /// The other servers of this user that it can see: the key of each master, and its directory.
+    pub other_servers: BTreeMap<String, PathBuf>,
+    /// The clusters of the other machines of `zg up` in this home, by the names of the machines.
+    pub neighbours: BTreeMap<String, String>,
+    /// One of those that is this machine.
+    pub other_name: Option<String>,
+    /// The answer to the step, if it has one.
+    pub text: String,
+}
+
+impl Inventory {
+    pub fn key(&self, role: Role) -> Option<wire::ClientKey> {
+        wire::parse_z85(self.keys.get(role.word())?).map(wire::ClientKey)
+    }
+
+    pub fn has_server(&self) -> bool {
+        self.keys.keys().any(|role| role != Role::Worker.word())
+    }
+}
+
+pub fn execute() -> CommandResult {
+    let order: Order = serde_json::from_reader(io::stdin())
+        .map_err(|error| Failure::usage(format!("this is not an order of zg up: {error}")))?;
+    let site = Site::find(&order)?;
+
+    let answer = site.carry_out(&order).map(|text| Inventory {
+        text,
+        ..site.inventory()
+    });
+    let answer: Result<Inventory, String> = answer.map_err(|failure| failure.sentences());
+    let answer =
+        serde_json::to_string(&answer).map_err(|error| Failure::usage(error.to_string()))?;
+    print(&format!("\n{ANSWER_MARK}{answer}"));
+    Ok(0)
+}
+
+/// The directories of `zg up` on this machine.
+struct Site {
+    /// The name of the machine.
+    name: String,
+    base: PathBuf,
+    /// The directory that contains that of the server.
+    data: PathBuf,
+}
+
+impl Site {
+    fn find(order: &Order) -> Result<Self, Failure> {
+        let program = node::program::installed_path();
+        let base = program.parent().unwrap_or(&program).to_owned();
+        let Some(name) = base
+            .file_name()
+            .filter(|_| base.with_file_name("").ends_with("ziggurat/up"))
+        else {
+            return Err(Failure::usage(
+                "only the copies that zg up has made can be its agents",
+            ));
+        };
+        let name = name.to_string_lossy().into_owned();
+
+        let data = match (fs::read_link(base.join("data")), &order.dir) {
+            (Ok(linked), _) => linked,
+            (Err(_), Some(dir)) if !base.join("server").exists() => {
+                let dir = match (dir.strip_prefix("~"), std::env::home_dir()) {
+                    (Ok(below), Some(home)) => home.join(below),
+                    _ => std::path::absolute(dir).map_err(|error| Failure::io(dir, &error))?,
+                };
+                dir.join(format!("{DATA_PREFIX}{name}"))
+            }
+            (Err(_), _) => base.clone(),
+        };
+        Ok(Self { name, base, data })
+    }
+
+    fn server(&self) -> ServerDir {
+        ServerDir(self.data.join("server"))
+    }
+
+    fn worker(&self) -> ProcessDir {
+        ProcessDir(self.base.join("worker"))
+    }
+
+    fn background(&self, part: Part) -> Background {
+        match part {
+            Part::Server => Background::server(&self.server()),
+            Part::Worker => Background::worker(&self.worker()),
+        }
+    }
+
+    /// Returns the answer to the step.
+    fn carry_out(&self, order: &Order) -> Result<String, Failure> {
+        match &order.step {
+            Step::Inspect => {}
+            Step::Found { is_on_loopback } => self.found(&order.cluster, *is_on_loopback)?,
+            Step::InviteOperator => return self.invite_operator(),
+            Step::Join { invitation, stale } => {
+                match InvitationFile::parse(invitation, "of zg up")? {
+                    InvitationFile::Server(all) => {
+                        self.join_as_server(&order.cluster, &all, stale)?
+                    }
+                    worker @ InvitationFile::Single(_) => {
+                        self.join_as_worker(&order.cluster, worker)?
+                    }
+                }
+            }
+            Step::LeaveLoopback => {
+                self.background(Part::Server).stop()?;
+                self.server().set_address(None)?;
+                self.background(Part::Server).start()?;
+            }
+            Step::Start(part) => self.background(*part).start()?,
+            Step::Stop(part) => self.background(*part).stop()?,
+            Step::ReadLog(part) => return Ok(self.background(*part).log_end(LOG_LINES).join("\n")),
+            Step::RemoveWorker => self.remove_worker()?,
+            Step::NoteRootWorker => {
+                let base = ProcessDir(self.base.clone());
+                base.write(HOST, &host_name())?;
+                base.write(ROOT, "")?;
+            }
+            Step::Purge => self.purge()?,
+        }
+        Ok(String::new())
+    }
+
+    fn place(&self, address: Option<&str>) -> PlaceArguments {
+        PlaceArguments {
+            dir: None,
+            address: address.map(str::to_owned),
+            name: Some(self.name.clone()),
+        }
+    }
+
+    fn found(&self, cluster: &str, is_on_loopback: bool) -> Result<(), Failure> {
+        self.prepare_data(cluster)?;
+        self.server()
+            .found(&self.place(is_on_loopback.then_some(LOOPBACK)))?;
+        self.background(Part::Server).start()
+    }
+
+    fn invite_operator(&self) -> Result<String, Failure> {
+        let mut connection = Connection::open(Cluster::load(&self.server().0)?)?;
+        let invitation =
+            connection.invite(Role::Client, AccountId::First, 1, INVITATION_LIFETIME)?;
+        Ok(InvitationFile::Single(invitation).to_text())
+    }
+
+    fn join_as_server(
+        &self,
+        cluster: &str,
+        invitations: &[node::Invitation],
+        stale: &[String],
+    ) -> Result<(), Failure> {
+        self.background(Part::Server).stop()?;
+        self.prepare_data(cluster)?;
+
+        // A storage node may have the last copies of files, so nothing is deleted.
+        for role in stale.iter().filter_map(|word| Role::from_word(word)) {
+            let dir = self.server().of(role).0;
+            let aside = self
+                .data
+                .join(format!("removed-{role}-{}", NodeId::random()));
+            fs::rename(&dir, aside).map_err(|error| Failure::io(&dir, &error))?;
+        }
+
+        self.server().join(invitations, &self.place(None))?;
+        self.background(Part::Server).start()
+    }
+
+    fn join_as_worker(&self, cluster: &str, invitation: InvitationFile) -> Result<(), Failure> {
+        // An earlier attempt may have left a key that the cluster does not know.
+        self.remove_worker()?;
+        self.mark(cluster)?;
+
+        let place = PlaceArguments {
+            dir: Some(self.worker().0),
+            address: None,
+            name: Some(format!("{}-worker", self.name)),
+        };
+        place.settle(Role::Worker, &Via::default(), || Ok(invitation))?;
+        self.background(Part::Worker).start()
+    }
+
+    /// Creates the directory for a server, and marks it as ours.
+    fn prepare_data(&self, cluster: &str) -> Result<(), Failure> {
+        let data = ProcessDir(self.data.clone());
+        if self.data != self.base {
+            match self.data.ancestors().take_while(|dir| !dir.exists()).last() {
+                Some(highest) => data.write(CREATED, &highest.to_string_lossy())?,
+                None if self.data.join(CREATED).exists() => {}
+                None => {
+                    let message =
+                        format!("{} exists, but zg up has not made it", self.data.display());
+                    return Err(Failure::usage(message).hint("Choose another --dir"));
+                }
+            }
+
+            let link = self.base.join("data");
+            if !link.is_symlink() {
+                symlink(&self.data, &link).map_err(|error| Failure::unwritable(&link, &error))?;
+            }
+        }
+        data.write(CLUSTER, cluster)?;
+        self.mark(cluster)
+    }
+
+    /// Tells the agents of other names, which may share this home, what is here.
+    fn mark(&self, cluster: &str) -> Result<(), Failure> {
+        let base = ProcessDir(self.base.clone());
+        base.write(HOST, &host_name())?;
+        Ok(base.write(CLUSTER, cluster)?)
+    }
+
+    fn remove_worker(&self) -> Result<(), Failure> {
+        let worker = self.worker();
+        self.background(Part::Worker).uninstall()?;
+        if let Ok(config) = worker::Config::load(&worker.settings()) {
+            worker::shell::remove_scratch(&config)
+                .map_err(|error| Failure::io(&worker.0, &error))?;
+        }
+        remove(&worker.0)
+    }
+
+    fn purge(&self) -> Result<(), Failure> {
+        self.remove_worker()?;
+        self.background(Part::Server).uninstall()?;
+
+        if let Ok(highest) = fs::read_to_string(self.data.join(CREATED)) {
+            remove(&self.data)?;
+            remove_empty_parents(&self.data, Path::new(&highest));
+        }
+
+        // NFS cannot delete the directory of a running program, so the caller removes what is left.
+        for entry in fs::read_dir(&self.base).into_iter().flatten().flatten() {
+            if entry.file_name() != "zg" {
+                remove(&entry.path())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn inventory(&self) -> Inventory {
+        let server = self.server();
+        let mut keys = BTreeMap::new();
+        let dirs = server.roles().map(|role| (role, server.of(role)));
+        for (role, dir) in dirs.chain([(Role::Worker, self.worker())]) {
+            if let Some(key) = dir.public_key(role).filter(|_| dir.is_complete()) {
+                keys.insert(role.word().to_owned(), wire::z85(&key.0));
+            }
+        }
+
+        let master = master::Config::load(&server.of(Role::Master).settings());
+        let cluster = [&self.data, &self.base]
+            .iter()
+            .find_map(|dir| fs::read_to_string(dir.join(CLUSTER)).ok());
+        let parts = [Part::Server, Part::Worker].into_iter();
+        let mut hosts = self.read_beside(HOST).into_iter();
+        Inventory {
+            identity: machine_identity(),
+            cluster: cluster.filter(|_| !keys.is_empty()),
+            keys,
+            is_root: rustix::process::geteuid().is_root(),
+            has_root_worker: self.base.join(ROOT).exists(),
+            is_founder: server.is_founder(),
+            is_on_loopback: master.is_ok_and(|it| it.address.as_deref() == Some(LOOPBACK)),
+            running: parts
+                .filter(|part| self.background(*part).is_running())
+                .collect(),
+            other_servers: self.other_servers(),
+            neighbours: self.read_beside(CLUSTER),
+            other_name: hosts.find_map(|(name, host)| (host == host_name()).then_some(name)),
+            text: String::new(),
+        }
+    }
+
+    /// The text of a file in the directories of the other machines, by their names.
+    fn read_beside(&self, file: &str) -> BTreeMap<String, String> {
+        let read = |dir: PathBuf| {
+            let name = dir.file_name()?.to_string_lossy().into_owned();
+            Some((name, fs::read_to_string(dir.join(file)).ok()?))
+        };
+        siblings(&self.base).filter_map(read).collect()
+    }
+
+    /// The servers beside this one, and the one that `zg server init` has made by default.
+    fn other_servers(&self) -> BTreeMap<String, PathBuf> {
+        let mut dirs = vec![default_dir("server")];
+        let beside = siblings(&self.base).chain(siblings(&self.data));
+        let marked = beside.filter(|dir| dir.join(CLUSTER).exists());
+        dirs.extend(marked.map(|dir| dir.join("server")));
+
+        let key_of = |dir: &Path| {
+            ServerDir(dir.to_owned())
+                .of(Role::Master)
+                .public_key(Role::Master)
+        };
+        dirs.into_iter()
+            .filter_map(|dir| Some((wire::z85(&key_of(&dir)?.0), dir)))
+            .collect()
+    }
+}
+
+fn siblings(path: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(path.with_file_name("")).into_iter().flatten();
+    let paths = entries.flatten().map(|entry| entry.path());
+    paths.filter(move |other| other != path)
+}
+
+/// The boot of the kernel, and the network namespace: containers of one computer are machines too.
+fn machine_identity() -> String {
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id");
+    let boot = boot.unwrap_or_else(|_| NodeId::random().to_string());
+    let network = fs::metadata("/proc/self/ns/net").map_or(0, |it| it.ino());
+    format!("{} {network}", boot.trim())
+}
+
+fn remove(path: &Path) -> Result<(), Failure> {
+    match node::remove::remove_tree(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(Failure::io(path, &error)),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Removes the parents of `path` up to `highest`, for as long as they are empty.
+fn remove_empty_parents(path: &Path, highest: &Path) {
+    for dir in path
+        .ancestors()
+        .skip(1)
+        .take_while(|dir| dir.starts_with(highest))
+    {
+        if fs::remove_dir(dir).is_err() {
+            break;
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! One machine of `zg up`: reaches it, copies the program to it, and gives its agent orders.
+//!
+//! Scripts are one line without single quotes, backslashes or exclamation marks, so that any login
+//! shell passes them on to `sh`. Everything else travels on standard input.
+
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::thread;
+
+use client::report::Failure;
+use node::ssh::{Prompts, SshSession, last_line};
+
+use super::agent::{ANSWER_MARK, Inventory, Order, Part, Step};
+use super::record::ListedMachine;
+
+/// Number of machines that are worked on at the same time.
+const HOSTS_AT_ONCE: usize = 16;
+
+/// Removes the directory of the agent, and those above it that `mkdir -p` may have made, if they are
+/// empty.
+const REMOVE_DIRS: &str =
+    r#"rmdir "$b" "${b%/*}" "${b%/*/*}" "$HOME/.local/state" "$HOME/.local" 2>/dev/null"#;
+
+/// The running program.
+pub struct Program {
+    bytes: Vec<u8>,
+    hash: String,
+}
+
+impl Program {
+    pub fn running() -> Result<Self, Failure> {
+        let path = Path::new(node::program::RUNNING);
+        let bytes = std::fs::read(path).map_err(|error| Failure::io(path, &error))?;
+        let hash = content::hash_bytes(&bytes).to_string();
+        Ok(Self { bytes, hash })
+    }
+}
+
+/// The user as whom something runs on a machine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RunAs {
+    User,
+    Root,
+}
+
+pub struct Host {
+    pub listed: ListedMachine,
+    cluster: String,
+    dir: Option<PathBuf>,
+    /// What the user has there, as of the last order.
+    pub own: Inventory,
+    /// The same for root, if its worker is root's.
+    pub of_root: Option<Inventory>,
+    /// True once the program is there.
+    pub is_installed: bool,
+    /// True if the program has replaced another one.
+    pub is_updated: bool,
+    /// Why it is left out from here on.
+    pub failure: Option<String>,
+}
+
+impl Host {
+    pub fn new(listed: ListedMachine, cluster: &str, dir: Option<PathBuf>) -> Self {
+        Self {
+            listed,
+            cluster: cluster.to_owned(),
+            dir,
+            own: Inventory::default(),
+            of_root: None,
+            is_installed: false,
+            is_updated: false,
+            failure: None,
+        }
+    }
+
+    pub fn name(&self) -> &str {
+        &self.listed.name
+    }
+
+    pub fn is_usable(&self) -> bool {
+        self.failure.is_none()
+    }
+
+    pub fn set_cluster(&mut self, cluster: &str) {
+        cluster.clone_into(&mut self.cluster);
+    }
+
+    /// True if it has a server or a worker of another cluster.
+    pub fn is_foreign(&self) -> bool {
+        let mut inventories = std::iter::once(&self.own).chain(&self.of_root);
+        inventories.any(|it| it.cluster.as_ref().is_some_and(|id| *id != self.cluster))
+    }
+
+    /// The user who runs a part.
+    pub fn runner(&self, part: Part) -> RunAs {
+        match (part, &self.of_root) {
+            (Part::Worker, Some(_)) => RunAs::Root,
+            (Part::Worker | Part::Server, _) => RunAs::User,
+        }
+    }
+
+    /// What the user of its worker has.
+    pub fn of_worker(&self) -> &Inventory {
+        self.of_root.as_ref().unwrap_or(&self.own)
+    }
+
+    /// Runs `work` unless the machine has failed, and records its error as the failure.
+    pub fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<(), String>) {
+        if self.is_usable() {
+            self.failure = work(self).err();
+        }
+    }
+
+    /// Copies the program unless it is there, and finds out what the machine has.
+    pub fn prepare(&mut self, program: &Program, user: RunAs) -> Result<(), String> {
+        let found = self.run(
+            r#"uname -sm; [ -x "$b/zg" ] && echo "zg $(cat "$b/zg.hash")"; true"#,
+            user,
+            &[],
+        )?;
+        if !found.contains(&program.hash) {
+            check_system(&found)?;
+            self.copy(program, user)?;
+            self.is_updated |= found.lines().any(|line| line.starts_with("zg "));
+        }
+
+        self.is_installed = true;
+        self.order(user, Step::Inspect).map(drop)
+    }
+
+    /// Does the same for root, if the machine's worker is root's or shall be.
+    pub fn prepare_root(&mut self, program: &Program) -> Result<(), String> {
+        if self.own.is_root || !(self.listed.has_root_worker || self.own.has_root_worker) {
+            return Ok(());
+        }
+
+        self.prepare(program, RunAs::Root)
+            .map_err(|why| format!("with sudo: {why}"))?;
+        self.order(RunAs::User, Step::NoteRootWorker).map(drop)
+    }
+
+    fn copy(&self, program: &Program, user: RunAs) -> Result<(), String> {
+        let Program { bytes, hash } = program;
+        let size = bytes.len();
+        let receive = format!(
+            r#"umask 077; mkdir -p "$b" && cat > "$b/zg.new" && [ $(wc -c < "$b/zg.new") -eq {size} ]"#
+        );
+        let try_out = r#"chmod 700 "$b/zg.new" && "$b/zg.new" --version"#;
+        let keep = format!(r#"mv "$b/zg.new" "$b/zg" && echo {hash} > "$b/zg.hash""#);
+
+        let copied = self
+            .run(&receive, user, bytes)
+            .map_err(|why| format!("cannot copy zg to it: {why}"))
+            .and_then(|_| {
+                self.run(&format!("{try_out} && {keep}"), user, &[])
+                    .map_err(|why| {
+                        format!(
+                            "it cannot run this zg: {why}. The zg of the wheel needs no libraries"
+                        )
+                    })
+            });
+        if copied.is_err() {
+            // The first error is the one to report.
+            let _ = self.run(&format!(r#"rm -f "$b/zg.new"; {REMOVE_DIRS}"#), user, &[]);
+        }
+        copied.map(drop)
+    }
+
+    /// Gives the agent an order, and returns its answer.
+    pub fn order(&mut self, user: RunAs, step: Step) -> Result<String, String> {
+        let order = Order {
+            cluster: self.cluster.clone(),
+            dir: self.dir.clone().filter(|_| user == RunAs::User),
+            step,
+        };
+        let order = serde_json::to_vec(&order).map_err(|error| error.to_string())?;
+
+        let printed = self.run(r#"exec "$b/zg" up-agent"#, user, &order)?;
+        let answer = printed
+            .lines()
+            .find_map(|line| line.strip_prefix(ANSWER_MARK));
+        let answer = serde_json::from_str::<Result<Inventory, String>>(answer.unwrap_or_default());
+        let inventory = answer.map_err(|error| format!("its answer cannot be read: {error}"))??;
+
+        let text = inventory.text.clone();
+        match user {
+            RunAs::User => self.own = inventory,
+            RunAs::Root => self.of_root = Some(inventory),
+        }
+        Ok(text)
+    }
+
+    /// Deletes everything that `zg up` has made for this user.
+    pub fn purge(&mut self, user: RunAs) -> Result<(), String> {
+        self.order(user, Step::Purge)?;
+        self.run(
+            &format!(r#"rm -f "$b/zg" || exit; {REMOVE_DIRS}; true"#),
+            user,
+            &[],
+        )
+        .map(drop)
+    }
+
+    /// Runs a script in which `$b` is the directory of the agent. Returns its output, or the last
+    /// line of its errors.
+    fn run(&self, script: &str, user: RunAs, input: &[u8]) -> Result<String, String> {
+        // As in `node::directory::state_dir`.
+        let name = self.name();
+        let script = format!(
+            r#"b="${{XDG_STATE_HOME:-$HOME/.local/state}}"; [ $(id -u) = 0 ] && b=/var/lib; b="$b/ziggurat/up/{name}"; {script}"#
+        );
+
+        let mut command = match (self.session()?, user) {
+            (Some(ssh), RunAs::User) => ssh.command(&format!("sh -c '{script}'")),
+            (Some(ssh), RunAs::Root) => ssh.command(&format!("sudo -n sh -c '{script}'")),
+            (None, RunAs::User) => local("sh", &["-c", &script]),
+            (None, RunAs::Root) => local("sudo", &["sh", "-c", &script]),
+        };
+        let ended = run_with_input(&mut command, input)
+            .map_err(|error| format!("cannot run {}: {error}", command.get_program().display()))?;
+
+        if ended.status.success() {
+            return Ok(String::from_utf8_lossy(&ended.stdout).into_owned());
+        }
+        Err(last_line(&ended.stderr).unwrap_or_else(|| ended.status.to_string()))
+    }
+
+    /// `None` for this computer.
+    pub fn session(&self) -> Result<Option<SshSession>, String> {
+        let destination = self.listed.destination.as_deref();
+        destination
+            .map(SshSession::of)
+            .transpose()
+            .map_err(|error| error.why)
+    }
+
+    fn connect(&mut self, prompts: Prompts) -> Result<(), String> {
+        match self.session()? {
+            Some(session) => session.open(prompts).map_err(|error| error.why),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Connects to all machines, copies the program to them, and finds out what they have.
+pub fn prepare_all(hosts: &mut [Host], program: &Program) {
+    each(hosts, |host| host.connect(Prompts::Never));
+
+    // Questions of ssh must come one at a time.
+    let can_answer = io::stdin().is_terminal() || std::env::var_os("SSH_ASKPASS").is_some();
+    for host in hosts.iter_mut().filter(|_| can_answer) {
+        let needs_answer =
+            |why: &String| why.contains("Permission denied") || why.contains("Host key");
+        if host.failure.as_ref().is_some_and(needs_answer) {
+            host.failure = host.connect(Prompts::Allowed).err();
+        }
+    }
+
+    each(hosts, |host| host.prepare(program, RunAs::User));
+}
+
+/// Runs `work` for all machines that have not failed, several at a time.
+pub fn each(hosts: &mut [Host], work: impl Fn(&mut Host) -> Result<(), String> + Sync) {
+    let work = &work;
+    for group in hosts.chunks_mut(HOSTS_AT_ONCE) {
+        thread::scope(|scope| {
+            for host in group {
+                scope.spawn(move || host.attempt(work));
+            }
+        });
+    }
+}
+
+/// Fails unless a line of `found` is the output of `uname -sm` on this computer.
+fn check_system(found: &str) -> Result<(), String> {
+    let own = format!(
+        "Linux {}",
+        rustix::system::uname().machine().to_string_lossy()
+    );
+    if found.lines().any(|line| line.ends_with(&own)) {
+        return Ok(());
+    }
+
+    let system = found.lines().rfind(|line| !line.starts_with("zg "));
+    Err(format!(
+        "it cannot run this zg, which is for {own}: it is {}",
+        system.unwrap_or("unknown")
+    ))
+}
+
+fn local(program: &str, arguments: &[&str]) -> Command {
+    let mut command = Command::new(program);
+    command.args(arguments);
+    command
+}
+
+fn run_with_input(command: &mut Command, input: &[u8]) -> io::Result<std::process::Output> {
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut child = command.spawn()?;
+    let mut stdin = child.stdin.take().expect("it is piped");
+
+    thread::scope(|scope| {
+        scope.spawn(move || {
+            node::signal::block_broken_pipe();
+            // If the command ends early, its own error says why.
+            let _ = stdin.write_all(input);
+        });
+        child.wait_with_output()
+    })
+}

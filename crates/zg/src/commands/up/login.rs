@@ -1,0 +1,322 @@
+//! Founds or finds the cluster, starts its servers, and logs this computer in.
+
+use client::report::Failure;
+use client::{ClientError, Cluster, Connection, account};
+use launch::ready::{READY_TIMEOUT, can_run};
+use node::Via;
+use node::dial::{Dialed, dial};
+use node::invitation::InvitationFile;
+use wire::{Duration, ErrorCode, NodeState, Role};
+
+use super::Run;
+use super::agent::{Part, Step};
+use super::host::{self, Host, RunAs};
+use super::servers::{POLL_INTERVAL, log_end};
+use crate::commands::ledger::contracts::signing_account::register_person;
+
+/// Timeout of a query to masters that may not run yet.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+const PURGE_HINT: &str = "To begin anew without its data: zg down --purge";
+
+impl Run<'_> {
+    /// Returns a connection to a cluster that has a leader.
+    pub(super) fn log_in(&mut self) -> Result<Connection, Failure> {
+        let is_logged_in = self.dir.join("cluster.toml").exists();
+        if !is_logged_in {
+            self.adopt_cluster()?;
+        }
+        for host in self.hosts.iter_mut().filter(|host| host.is_foreign()) {
+            host.failure =
+                Some("it belongs to another cluster, which zg up has made from elsewhere".into());
+        }
+
+        if !is_logged_in
+            && !self
+                .hosts
+                .iter()
+                .any(|it| it.is_usable() && it.own.has_server())
+        {
+            self.found()?;
+        }
+        self.start_servers();
+        if !is_logged_in {
+            self.accept_invitation()?;
+        }
+
+        let mut connection = self.wait_for_leader()?;
+        register_person(&mut connection, wire::AccountId::First);
+        Ok(connection)
+    }
+
+    /// Takes over the cluster that a machine has, if this computer knows none yet.
+    fn adopt_cluster(&mut self) -> Result<(), Failure> {
+        let usable = || self.hosts.iter().filter(|host| host.is_usable());
+        let with_server = usable().find(|host| host.own.has_server());
+        let member = with_server.or_else(|| usable().find(|host| host.is_foreign()));
+        let Some(member) = member.filter(|_| self.record.founder.is_none()) else {
+            return Ok(());
+        };
+
+        if with_server.is_none() {
+            let message = format!(
+                "{} is a worker of a cluster that zg up has made",
+                member.name()
+            );
+            return Err(Failure::new(ErrorCode::Exists, message)
+                .hint("Name the servers of that cluster too"));
+        }
+        self.record.cluster = member.own.cluster.clone().unwrap_or_default();
+        for host in &mut self.hosts {
+            host.set_cluster(&self.record.cluster);
+        }
+        self.save()
+    }
+
+    /// Founds the cluster on the first machine that can.
+    fn found(&mut self) -> Result<(), Failure> {
+        self.check_no_other_cluster()?;
+        let is_on_loopback = self
+            .hosts
+            .iter()
+            .all(|host| host.listed.destination.is_none());
+
+        for position in 0..self.hosts.len() {
+            if !self.hosts[position].is_usable() {
+                continue;
+            }
+            self.record.founder = Some(self.hosts[position].name().to_owned());
+            self.save()?;
+
+            let host = &mut self.hosts[position];
+            host.attempt(|host| {
+                host.order(RunAs::User, Step::Found { is_on_loopback })
+                    .map(drop)
+            });
+            if host.is_usable() {
+                return Ok(());
+            }
+
+            // It may have founded the cluster although its answer was lost.
+            if host.order(RunAs::User, Step::Inspect).is_err() || host.own.is_founder {
+                break;
+            }
+            self.record.founder = None;
+            self.save()?;
+        }
+        Err(Failure::new(
+            ErrorCode::RoleFailed,
+            "no machine could start a cluster",
+        ))
+    }
+
+    fn check_no_other_cluster(&self) -> Result<(), Failure> {
+        let is_usable = |name: &String| {
+            self.hosts
+                .iter()
+                .any(|it| it.name() == name && it.is_usable())
+        };
+        if let Some(founder) = self.record.founder.as_ref().filter(|name| !is_usable(name)) {
+            let message = format!("{founder} may have the cluster, so no other machine founds one");
+            return Err(Failure::new(ErrorCode::NoLeader, message).hint(PURGE_HINT));
+        }
+
+        for host in self.hosts.iter().filter(|host| host.is_usable()) {
+            if let Some(dir) = host.own.other_servers.values().next() {
+                let message = format!("{} has a server already, in {}", host.name(), dir.display());
+                return Err(Failure::new(ErrorCode::Exists, message).hint(
+                    "If zg up has made it, name its machine too. Otherwise add machines to it with zg invite",
+                ));
+            }
+
+            let mut neighbours = host.own.neighbours.iter();
+            if let Some((name, _)) = neighbours.find(|(_, id)| **id != self.record.cluster) {
+                let message = format!(
+                    "{} shares its home with {name}, which is in a cluster of zg up",
+                    host.name()
+                );
+                return Err(Failure::new(ErrorCode::Exists, message)
+                    .hint("Name the servers of that cluster too"));
+            }
+        }
+        Ok(())
+    }
+
+    fn start_servers(&mut self) {
+        let has_remote_host = self
+            .hosts
+            .iter()
+            .any(|it| it.is_usable() && it.listed.destination.is_some());
+        if has_remote_host
+            && self
+                .hosts
+                .iter()
+                .any(|it| it.is_usable() && it.own.is_on_loopback)
+        {
+            self.output
+                .note("zg: the server on this machine now listens on the network too");
+        }
+
+        host::each(&mut self.hosts, |host| {
+            let step = match host.own.has_server() {
+                true if host.own.is_on_loopback && has_remote_host => Step::LeaveLoopback,
+                true => Step::Start(Part::Server),
+                false => return Ok(()),
+            };
+            host.order(RunAs::User, step).map(drop)
+        });
+    }
+
+    /// Logs in with an invitation from the operator's key on the first server.
+    fn accept_invitation(&mut self) -> Result<(), Failure> {
+        let founder = self
+            .hosts
+            .iter_mut()
+            .find(|it| it.is_usable() && it.own.is_founder);
+        let Some(founder) = founder else {
+            let message =
+                "these machines have a cluster, but not its first server, which can log you in";
+            return Err(Failure::new(ErrorCode::NotAllowed, message)
+                .hint(
+                "Name it too. If it is gone, run zg key add where you are logged in, and zg login here",
+            ));
+        };
+
+        let text = match founder.order(RunAs::User, Step::InviteOperator) {
+            Ok(text) => text,
+            Err(why) => {
+                founder.failure =
+                    Some(log_end(founder, Part::Server, "its server does not answer"));
+                return Err(Failure::new(ErrorCode::NoLeader, why));
+            }
+        };
+        let invitation =
+            InvitationFile::parse(&text, "of the first server")?.for_role(Role::Client)?;
+
+        let masters = invitation.masters.iter().map(|master| &*master.endpoint);
+        let via = self.route(any_is_open(masters));
+        account::accept(&invitation, &self.dir, &via)?;
+        Ok(())
+    }
+
+    /// Chooses the way to the masters, and waits until they have a leader and a load balancer.
+    fn wait_for_leader(&mut self) -> Result<Connection, Failure> {
+        let clock = node::Clock::new();
+        let deadline = clock.now() + READY_TIMEOUT;
+        loop {
+            let cluster = Cluster::load(&self.dir)?;
+            let is_direct = any_is_open(cluster.masters.iter().map(|master| &*master.endpoint));
+            let via = self.route(is_direct);
+            let mut connection = Connection::open(Cluster { via, ..cluster })?;
+
+            connection.query_timeout = PROBE_TIMEOUT;
+            match self.can_lead(&mut connection) {
+                Ok(true) => return Ok(Connection::open(connection.cluster().clone())?),
+                Ok(false) if clock.now() < deadline && self.has_running_server() => {}
+                Ok(false) => return Err(self.without_leader(connection.cluster())),
+                Err(failure) => return Err(failure),
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// True if a master leads, and lists the new addresses of a server that has left loopback.
+    fn can_lead(&self, connection: &mut Connection) -> Result<bool, Failure> {
+        if !can_run(connection, &[])? {
+            return Ok(false);
+        }
+        let has_left_loopback = self.hosts.iter().all(|host| !host.own.is_on_loopback);
+        let is_outdated = |node: &wire::record::NodeRecord| {
+            let is_ours = self
+                .hosts
+                .iter()
+                .any(|it| it.own.key(node.role) == Some(node.public_key));
+            is_ours && node.role != Role::Worker && node::is_loopback(&node.endpoint)
+        };
+        Ok(!has_left_loopback || !connection.nodes()?.iter().any(is_outdated))
+    }
+
+    fn has_running_server(&mut self) -> bool {
+        host::each(&mut self.hosts, |host| match host.own.has_server() {
+            true => host.order(RunAs::User, Step::Inspect).map(drop),
+            false => Ok(()),
+        });
+        let runs = |host: &Host| host.is_usable() && host.own.running.contains(&Part::Server);
+        self.hosts.iter().any(runs)
+    }
+
+    fn without_leader(&mut self, cluster: &Cluster) -> Failure {
+        let mut masters = cluster.masters.iter();
+        if self.has_running_server()
+            && masters.all(|it| dial(&it.endpoint, &cluster.via) != Dialed::Open)
+        {
+            let message =
+                "the servers run, but this computer reaches them neither directly nor through ssh";
+            return Failure::new(ErrorCode::NoLeader, message)
+                .hint("Does sshd allow TCP forwarding? If not, run zg up on one of the machines");
+        }
+
+        for host in self
+            .hosts
+            .iter_mut()
+            .filter(|it| it.is_usable() && it.own.has_server())
+        {
+            host.failure = Some(log_end(host, Part::Server, "its server has no leader"));
+        }
+
+        let message =
+            "the cluster has no leader: a majority of its servers must run, with their data";
+        Failure::new(ErrorCode::NoLeader, message).hint(format!(
+            "If they are lost, see: zg restore --help. {PURGE_HINT}"
+        ))
+    }
+
+    /// Chooses the way to all servers, and keeps it for later commands.
+    pub(super) fn reconnect(
+        &mut self,
+        mut connection: Connection,
+    ) -> Result<Connection, ClientError> {
+        let mut is_direct = true;
+        for node in connection.nodes()? {
+            if node.state != NodeState::Lost && matches!(node.role, Role::Master | Role::Storage) {
+                is_direct = is_direct && any_is_open([&*node.endpoint]);
+            }
+            if node.state != NodeState::Lost && node.role == Role::Storage {
+                is_direct = is_direct && any_is_open([&*node.bulk_endpoint]);
+            }
+        }
+
+        let via = self.route(is_direct);
+        if !via.is_direct() {
+            self.output.note(&format!(
+                "zg: this computer cannot reach the ports of the servers, so it uses ssh to {via}"
+            ));
+        }
+        connection.cluster().set_via(via)?;
+        Connection::open(Cluster::load(&self.dir)?)
+    }
+
+    /// Through the machines of the servers, unless `is_direct`. Those that have failed come last.
+    fn route(&self, is_direct: bool) -> Via {
+        let mut hosts: Vec<&Host> = self.hosts.iter().filter(|_| !is_direct).collect();
+        hosts.retain(|host| host.own.has_server() && !host.is_foreign());
+        hosts.sort_by_key(|host| !host.is_usable());
+        Via::new(
+            hosts
+                .iter()
+                .filter_map(|host| host.listed.destination.clone()),
+        )
+    }
+}
+
+/// True if this computer can connect to one of the endpoints without ssh.
+fn any_is_open<'a>(endpoints: impl IntoIterator<Item = &'a str>) -> bool {
+    std::thread::scope(|scope| {
+        let dials: Vec<_> = endpoints
+            .into_iter()
+            .map(|endpoint| scope.spawn(move || dial(endpoint, &Via::default())))
+            .collect();
+        let mut results = dials.into_iter().map(|dial| dial.join());
+        results.any(|dialed| dialed.is_ok_and(|dialed| dialed == Dialed::Open))
+    })
+}

@@ -1,0 +1,152 @@
+//! What this computer remembers of the cluster that `zg up` has made.
+//!
+//! The record is in the cluster directory. It only says where to look: what a machine has is read
+//! from the machine at each run.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use client::cluster::UP_FILE;
+use client::report::Failure;
+use node::directory::{ProcessDir, host_name};
+use serde::{Deserialize, Serialize};
+use wire::{ClientKey, ErrorCode, NodeId};
+
+#[derive(Serialize, Deserialize, Debug)]
+pub struct UpRecord {
+    /// A random text, by which the machines of this cluster are recognized.
+    pub cluster: String,
+    /// The machine on which founding has begun. No other one may found the cluster.
+    pub founder: Option<String>,
+    /// The last `--dir`.
+    pub dir: Option<PathBuf>,
+    pub machines: Vec<ListedMachine>,
+    /// True if the cluster was purged, except on the listed machines, which could not be reached.
+    pub is_purged: bool,
+}
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct ListedMachine {
+    /// Names its nodes and its directory.
+    pub name: String,
+    /// The host as ssh takes it. `None` for this computer.
+    pub destination: Option<String>,
+    /// True if its worker runs as root, through sudo.
+    pub has_root_worker: bool,
+    /// The public key of its worker, in Z85.
+    pub worker_key: Option<String>,
+    /// True until `zg up` has found out whether it can use the machine.
+    pub is_untried: bool,
+}
+
+impl UpRecord {
+    pub fn new() -> Self {
+        Self {
+            cluster: NodeId::random().to_string(),
+            founder: None,
+            dir: None,
+            machines: Vec::new(),
+            is_purged: false,
+        }
+    }
+
+    /// `None` if `zg up` has not made the cluster in this directory.
+    pub fn load(dir: &Path) -> Result<Option<Self>, Failure> {
+        let path = dir.join(UP_FILE);
+        let text = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            text => text.map_err(|error| Failure::io(&path, &error))?,
+        };
+        serde_json::from_str(&text).map_err(|error| {
+            Failure::new(
+                ErrorCode::ClusterInvalid,
+                format!("{}: {error}", path.display()),
+            )
+        })
+    }
+
+    pub fn save(&self, dir: &Path) -> Result<(), Failure> {
+        let text = serde_json::to_string_pretty(self)
+            .map_err(|error| Failure::usage(format!("--dir: {error}")))?;
+        Ok(ProcessDir(dir.to_owned()).write(UP_FILE, &text)?)
+    }
+
+    /// The names of the machines, for people.
+    pub fn names(&self) -> String {
+        Vec::from_iter(self.machines.iter().map(|it| &*it.name)).join(", ")
+    }
+
+    /// Adds a machine, or updates the one with its name.
+    pub fn put_machine(&mut self, machine: ListedMachine) {
+        match self.machines.iter_mut().find(|it| it.name == machine.name) {
+            Some(listed) => *listed = machine,
+            None => self.machines.push(machine),
+        }
+    }
+
+    pub fn take_machine(&mut self, name: &str) -> Option<ListedMachine> {
+        let position = self.machines.iter().position(|it| it.name == name)?;
+        Some(self.machines.remove(position))
+    }
+}
+
+impl ListedMachine {
+    pub fn this_computer() -> Self {
+        Self {
+            name: name_of(&host_name()),
+            destination: None,
+            has_root_worker: false,
+            worker_key: None,
+            is_untried: true,
+        }
+    }
+
+    pub fn at(destination: &str) -> Self {
+        Self {
+            name: name_of(destination),
+            destination: Some(destination.to_owned()),
+            has_root_worker: false,
+            worker_key: None,
+            is_untried: true,
+        }
+    }
+
+    pub fn worker_key(&self) -> Option<ClientKey> {
+        wire::parse_z85(self.worker_key.as_deref()?).map(ClientKey)
+    }
+}
+
+/// The host in a destination of ssh, as a word that is safe in a path and in a shell.
+fn name_of(destination: &str) -> String {
+    let host = destination.trim_start_matches("ssh://");
+    let host = host.rsplit('@').next().unwrap_or(host);
+    let word = host.replace(
+        |it: char| !it.is_ascii_alphanumeric() && !"._".contains(it),
+        "-",
+    );
+    match word.trim_matches(['-', '.']) {
+        "" => "host".into(),
+        word => word.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_is_named_after_its_host() {
+        let destinations = [
+            "h1",
+            "ann@h1.example",
+            "ssh://ann@h1:2222",
+            "[fd00::1]",
+            "../..",
+        ];
+        assert_eq!(
+            destinations.map(name_of),
+            ["h1", "h1.example", "h1-2222", "fd00--1", "host"]
+        );
+    }
+}

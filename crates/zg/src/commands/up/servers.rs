@@ -1,0 +1,256 @@
+//! Completes the servers: replaces processes that have lost their data, and grows one server to
+//! three.
+
+use client::machine::{Machine, ServerNodes};
+use client::report::Failure;
+use client::{ClientError, Connection};
+use launch::ready::READY_TIMEOUT;
+use launch::server_dir::SERVER_ROLES;
+use node::invitation::InvitationFile;
+use terminal::output::eprint;
+use wire::record::NodeRecord;
+use wire::{AccountId, Duration, ErrorCode, NodeState, Role};
+
+use super::Run;
+use super::agent::{INVITATION_LIFETIME, Part, Step};
+use super::host::{self, Host, RunAs};
+
+/// With so many servers, any one may fail.
+const SERVERS: usize = 3;
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Number of polls of the masters for each question to a machine whether its process still runs.
+const POLLS_PER_INSPECTION: u32 = 10;
+/// The masters count a node that has stopped as running for some seconds.
+const FORGET_TIMEOUT: Duration = Duration::from_secs(15);
+
+impl Run<'_> {
+    pub(super) fn complete_servers(&mut self, connection: &mut Connection) -> Result<(), Failure> {
+        // Those that are complete come first, because each change of the masters needs a majority.
+        let nodes = connection.nodes()?;
+        let mut incomplete = Vec::new();
+        for (position, host) in self.hosts.iter_mut().enumerate() {
+            let is_listed = nodes
+                .iter()
+                .any(|node| is_named_after(node, host, Role::Master));
+            if !host.is_usable() || !host.own.has_server() && !is_listed {
+                continue;
+            }
+            if roles_to_join(connection, host)?.is_empty() {
+                host.attempt(|host| wait_until_up(connection, host, Part::Server));
+            } else {
+                incomplete.push(position);
+            }
+        }
+        for position in incomplete {
+            self.join_server(connection, position);
+        }
+
+        while let Some(position) = self.next_server(master_count(connection)?) {
+            self.join_server(connection, position);
+        }
+        if master_count(connection)? == SERVERS - 1 {
+            eprint(
+                "warning: the cluster has two servers, and stops if either fails. Add a machine with zg up HOST\n",
+            );
+        }
+
+        self.warn_of_shared_disks();
+        Ok(())
+    }
+
+    /// The machine that becomes a server next. Two servers would fail twice as often as one.
+    fn next_server(&self, count: usize) -> Option<usize> {
+        let hosts = self.hosts.iter().enumerate();
+        let candidates: Vec<usize> = hosts
+            .filter(|(_, host)| host.is_usable() && !host.own.has_server())
+            .map(|(position, _)| position)
+            .collect();
+        let is_wanted = count < SERVERS && count + candidates.len() >= SERVERS;
+        candidates.first().copied().filter(|_| is_wanted)
+    }
+
+    fn join_server(&mut self, connection: &mut Connection, position: usize) {
+        let host = &mut self.hosts[position];
+        self.output
+            .note(&format!("zg: {} joins as a server", host.name()));
+        host.attempt(|host| {
+            join_server(connection, host).map_err(|failure| failure.sentences())?;
+            wait_until_up(connection, host, Part::Server)
+        });
+    }
+
+    fn warn_of_shared_disks(&mut self) {
+        host::each(&mut self.hosts, |host| match host.own.has_server() {
+            true => host.order(RunAs::User, Step::Inspect).map(drop),
+            false => Ok(()),
+        });
+
+        let is_seen = |host: &&Host| {
+            let key = host.own.keys.get(Role::Master.word());
+            key.is_some_and(|key| {
+                self.hosts
+                    .iter()
+                    .any(|it| it.own.other_servers.contains_key(key))
+            })
+        };
+        let sharing: Vec<&str> = self.hosts.iter().filter(is_seen).map(Host::name).collect();
+        if sharing.len() > 1 {
+            eprint(&format!(
+                "warning: the servers on {} share a file system, so all their data is lost with it. \
+                 For a new cluster, name a directory on each machine's own disk with --dir\n",
+                sharing.join(", ")
+            ));
+        }
+    }
+}
+
+fn master_count(connection: &mut Connection) -> Result<usize, ClientError> {
+    let nodes = connection.nodes()?;
+    Ok(nodes
+        .iter()
+        .filter(|node| node.role == Role::Master)
+        .count())
+}
+
+/// True for a node of this role that `zg up` has made on this machine, now or earlier.
+fn is_named_after(node: &NodeRecord, host: &Host, role: Role) -> bool {
+    node.role == role && node.name == format!("{}-{role}", host.name())
+}
+
+/// The roles of a server for which a machine has no directory, or one that the cluster has removed.
+fn roles_to_join(connection: &mut Connection, host: &Host) -> Result<Vec<Role>, ClientError> {
+    let keys = connection.connection_keys()?;
+    let nodes = connection.nodes()?;
+
+    let is_member = |role: Role| match host.own.key(role) {
+        None => false,
+        Some(key) if role == Role::Master => nodes.iter().any(|node| node.public_key == key),
+        Some(key) => keys.contains(&(key, role)),
+    };
+    Ok(SERVER_ROLES
+        .into_iter()
+        .filter(|role| !is_member(*role))
+        .collect())
+}
+
+/// Removes what the cluster lists of a machine's lost processes, and lets new ones join.
+fn join_server(connection: &mut Connection, host: &mut Host) -> Result<(), Failure> {
+    let failed = |why: String| Failure::new(ErrorCode::RoleFailed, why);
+    let roles = roles_to_join(connection, host)?;
+    host.order(RunAs::User, Step::Stop(Part::Server))
+        .map_err(failed)?;
+
+    let nodes = connection.nodes()?;
+    let mut lost = Machine::default();
+    for role in &roles {
+        let named = nodes
+            .iter()
+            .filter(|node| is_named_after(node, host, *role));
+        lost.nodes.extend(named.cloned());
+    }
+    if roles.len() == SERVER_ROLES.len() {
+        let servers = ServerNodes::among(&nodes);
+        for server in servers.iter().filter(|server| server.name() == host.name()) {
+            lost.keys.extend(&server.master.server_keys);
+        }
+    }
+    forget_stopped(connection, &lost).map_err(|error| {
+        Failure::from(error)
+            .at("its server has lost its data, and cannot be replaced")
+            .hint(format!(
+                "If the data does not come back: zg node forget --force {0}, then zg up {0}",
+                host.name()
+            ))
+    })?;
+
+    let mut invitations = Vec::new();
+    for role in &roles {
+        invitations.push(connection.invite(*role, AccountId::First, 1, INVITATION_LIFETIME)?);
+    }
+    let stale = roles.iter().filter(|role| host.own.key(**role).is_some());
+    let step = Step::Join {
+        invitation: InvitationFile::Server(invitations).to_text(),
+        stale: stale.map(|role| role.word().to_owned()).collect(),
+    };
+    host.order(RunAs::User, step).map(drop).map_err(failed)
+}
+
+/// Removes nodes that have just been stopped.
+pub(super) fn forget_stopped(
+    connection: &mut Connection,
+    machine: &Machine,
+) -> Result<(), ClientError> {
+    let clock = connection.clock();
+    let deadline = clock.now() + FORGET_TIMEOUT;
+    let is_alive = |node: &NodeRecord| {
+        node.state != NodeState::Lost
+            && !node.has_left
+            && machine.nodes.iter().any(|it| it.node == node.node)
+    };
+    while connection.nodes()?.iter().any(is_alive) && clock.now() < deadline {
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    connection.forget_machine(machine, false).map(drop)
+}
+
+/// Waits until the masters list the nodes of a server or a worker as up.
+pub(super) fn wait_until_up(
+    connection: &mut Connection,
+    host: &mut Host,
+    part: Part,
+) -> Result<(), String> {
+    let (inventory, roles, word) = match part {
+        Part::Server => (
+            &host.own,
+            &[Role::Master, Role::LoadBalancer, Role::Storage][..],
+            "server",
+        ),
+        Part::Worker => (host.of_worker(), &[Role::Worker][..], "worker"),
+    };
+    let keys: Vec<_> = roles
+        .iter()
+        .filter_map(|role| inventory.key(*role))
+        .collect();
+
+    let clock = connection.clock();
+    let deadline = clock.now() + READY_TIMEOUT;
+    for poll in 1.. {
+        let mut nodes = connection.nodes().unwrap_or_default();
+        nodes.retain(|node| node.state != NodeState::Lost && !node.is_learner && !node.has_left);
+        if keys
+            .iter()
+            .all(|key| nodes.iter().any(|node| node.public_key == *key))
+        {
+            return Ok(());
+        }
+        if clock.now() >= deadline {
+            break;
+        }
+
+        if poll % POLLS_PER_INSPECTION == 0 {
+            host.order(host.runner(part), Step::Inspect)?;
+            let inventory = if part == Part::Server {
+                &host.own
+            } else {
+                host.of_worker()
+            };
+            if !inventory.running.contains(&part) {
+                return Err(log_end(host, part, &format!("its {word} has ended")));
+            }
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+
+    let what = format!(
+        "its {word} is not up. The machines must reach the ports 7001 to 7299 of the servers"
+    );
+    Err(log_end(host, part, &what))
+}
+
+/// What has happened to a server or a worker, followed by the end of its log.
+pub(super) fn log_end(host: &mut Host, part: Part, what: &str) -> String {
+    match host.order(host.runner(part), Step::ReadLog(part)) {
+        Ok(lines) => format!("{what}\n{lines}"),
+        Err(_) => what.to_owned(),
+    }
+}

@@ -1,0 +1,119 @@
+"""Machines that have nothing but a real sshd, and a laptop with `zg` that can log in to them."""
+
+import shutil
+import subprocess
+from contextlib import AbstractContextManager, ExitStack
+
+from .machine import Machine
+from .shell import Person, Shell
+
+SUBNET = "10.78.0"
+SSHD_OPTIONS = ["UsePAM=no", "StrictModes=no", "PasswordAuthentication=no", "PidFile=none"]
+ONLY_SSH = """nft -f - <<'END'
+table inet wall {
+    chain out {
+        type filter hook output priority 0
+        oifname eth0 tcp dport != 22 drop
+    }
+}
+END"""
+# The machines have no /etc/shadow with their users, which PAM would need.
+ALLOW_SUDO = """mount -t tmpfs -o mode=755 sudoers /etc/sudoers.d
+echo 'Defaults !pam_acct_mgmt, !pam_session' > /etc/sudoers.d/ann
+echo 'ann ALL=(ALL) NOPASSWD: ALL' >> /etc/sudoers.d/ann"""
+# Lists what a user or root could have left on a machine, outside of the homes.
+LIST_FILES = "find /tmp /var/tmp /var/lib /run /dev/shm /root -xdev -not -path '/run/sshd*' | sort"
+
+
+class SshSite(AbstractContextManager):
+    """The `hosts` h1, h2, ... and a `laptop`, on which `ann` is an ordinary user.
+
+    Each host has an `owner`, which is Ann's shell there. With `shares_home`, all hosts have the
+    same home. With `only_ssh`, the laptop's packets to other ports than 22 are dropped.
+    """
+
+    def __init__(self, programs, hosts, shares_home=False, only_ssh=False):
+        self.hosts = {}
+        self.shares_home = shares_home
+        self._cleanup = ExitStack()
+
+        try:
+            # The network and the shared home outlive any host.
+            self.switch = self._cleanup.enter_context(Machine("switch"))
+            self.switch.root.ok("ip link add switch up type bridge")
+            self._start_laptop(programs, only_ssh)
+            for _ in range(hosts):
+                self.add_host()
+        except BaseException:
+            self.close()
+            raise
+
+    def _start_laptop(self, programs, only_ssh):
+        self.laptop = self._add_machine("laptop", 100, programs=programs)
+        if only_ssh:
+            self.laptop.root.ok(ONLY_SSH)
+
+        self.ann = self.laptop.shell("ann", "ann", Person)
+        self.ann.ok("mkdir -m 700 ~/.ssh && ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519")
+        config = "StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nLogLevel ERROR\n"
+        self.ann.write({"../.ssh/config": config})
+
+    def _add_machine(self, name, number, **options):
+        machine = self._cleanup.enter_context(Machine(name, **options))
+        machine.address = f"{SUBNET}.{number}"
+        cable = f"port{number} up master switch type veth peer name eth0 netns {machine.pid}"
+        with self.switch.network():
+            subprocess.run(["ip", "link", "add", *cable.split()], check=True)
+        machine.root.ok(f"ip address add {machine.address}/24 dev eth0 && ip link set eth0 up")
+        return machine
+
+    def add_host(self):
+        number = len(self.hosts) + 1
+        host = self._add_machine(f"h{number}", number, sees=[self.switch] * self.shares_home)
+        self.hosts[host.name] = host
+
+        home = (self.switch if self.shares_home else host).folder / "ann"
+        variables = {"HOME": str(home), "USER": "ann", "PATH": host.path}
+        host.owner = Shell(host, home, host.add_user("ann", home), variables)
+        (home / ".ssh").mkdir(parents=True, exist_ok=True)
+        shutil.copy(self.ann.home / ".ssh/id_ed25519.pub", home / ".ssh/authorized_keys")
+        host.owner.give(home)
+
+        host.root.ok("mkdir /run/sshd && ssh-keygen -q -t ed25519 -N '' -f ~/host_key")
+        self.start_sshd(host)
+        with open(self.ann.home / ".ssh/config", "a") as config:
+            config.write(f"Host {host.name}\n    HostName {host.address}\n")
+        return host
+
+    def start_sshd(self, host):
+        options = " ".join(f"-o {option}" for option in SSHD_OPTIONS)
+        line = f"/usr/sbin/sshd -D -e -f /dev/null -h ~/host_key {options}"
+        host.root.start("sshd", line, "listening")
+
+    def allow_sudo(self, host):
+        host.root.ok(ALLOW_SUDO)
+
+    def cut_power(self, host):
+        """Takes the machine off the network, and kills its processes without a goodbye."""
+        # The machine's first process, and the `cat` in which it waits, keep its namespaces.
+        others = "ps -e -o pid=,ppid=,comm= | awk '$1 != 1 && $3 != \"cat\" { print $1 }'"
+        host.root.run(f"ip link set eth0 down; kill -KILL $({others} | grep -vx $$)")
+
+    def restore_power(self, host):
+        host.root.ok("ip link set eth0 up")
+        self.start_sshd(host)
+
+    def traces(self):
+        """The files of each host, and its processes other than sshd and those of the test."""
+        found = {}
+        for name, host in self.hosts.items():
+            files = host.root.ok(f"{LIST_FILES}; find {host.owner.home} | sort").splitlines()
+            processes = host.root.ok("ps -e -o comm=").split()
+            found[name] = files, [process for process in processes if process.startswith("zg")]
+        return found
+
+    def close(self):
+        self._cleanup.close()
+
+    def __exit__(self, *_):
+        self.close()
