@@ -139,7 +139,7 @@ def test_roots_worker_has_every_ability(debian):
 
 def test_zg_dev_over_ssh_has_every_ability(log_in):
     ann = log_in()
-    ann.start("dev", "zg dev", "web page:")
+    ann.start("dev", "zg dev", "zg ui")
 
     check_first_project(ann)
     check_memory_limit(ann)
@@ -175,7 +175,7 @@ def test_results_are_right_where_apparmor_denies_mounts(debian, log_in):
     ann.ok(f"{restricted} unshare --user --map-root-user true")
     ann.fails(f"{restricted} unshare --user --map-root-user --mount true", "Permission denied")
 
-    ann.start("dev", f"{restricted} zg dev", "web page:")
+    ann.start("dev", f"{restricted} zg dev", "zg ui")
 
     notes = check_first_project(ann)
     assert "sandbox" in lacks(first_worker(ann))
@@ -237,3 +237,32 @@ def test_an_acknowledged_job_and_all_units_survive_a_power_cut(debian, log_in):
     root.ok("zg job logs before", "kept\n")
     for name in ["roots", "hers"]:
         root.ok(f"echo {name} > data && zg run --node {name} -- cat data", f"{name}\n")
+
+
+def test_zg_up_installs_units_that_survive_a_power_cut_and_leaves_nothing(debian, log_in):
+    ann = log_in()
+    ann.ok("ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519")
+    ann.ok("echo 'StrictHostKeyChecking no' > ~/.ssh/config && touch ~/.ssh/known_hosts")
+    debian.root.ok(f"cat ~{ann.user}/.ssh/id_ed25519.pub >> /etc/ssh/keys")
+    list_files = "find ~ -type f -not -path '*/.ssh/*' | sort"
+    before = ann.ok(list_files)
+
+    assert "server and worker up" in ann.ok("zg up localhost")
+    units = "systemctl --user list-units --all --plain --no-legend 'ziggurat-*'"
+    assert ann.ok(units).count(" running ") == 2
+    assert lacks(first_worker(ann)) == set()
+    ann.ok("zg submit --no-input --name before --hold -- echo kept && sync")
+
+    debian.cut_power()
+    debian.power_on()
+    # Nobody has logged in yet.
+    is_running = f"pgrep -u {ann.user} -f 'zg [j]oin|zg.[w]orker'"
+    until("her worker has started", lambda: debian.root.run(is_running).code == 0, TIMEOUT)
+    ann = Session(debian, ann.user)
+    wait_for_workers(ann)
+    ann.ok("zg job release before > /dev/null && zg -q wait before && zg logs before", "kept\n")
+
+    ann.ok("echo yes | zg down --purge")
+    ann.ok(units, "")
+    ann.ok(list_files, before)
+    assert debian.root.run(f"pgrep -u {ann.user} '^zg'").code == 1
