@@ -1,0 +1,109 @@
+"""The table of results and the groups of failures, in the terminal and in Python."""
+
+import csv
+import json
+import random
+
+from lab import make_venv
+
+# Prints the line of the file `lines` that has the number of its chunk.
+PRINT_LINE = "--shell 'echo before; sed -n ${ZG_CHUNK}p lines'"
+FAILING = """#!/bin/sh
+case $1/$2 in
+    0.5/1) echo "no such file: /data/run$$/a.csv" >&2; exit 2 ;;
+    1/*) echo "loss is NaN at step $((100 + $2))" >&2; exit 1 ;;
+    0.1/[12]) echo "no such file: /data/run$$/b$2.csv" >&2; exit 2 ;;
+    0.1/3) echo "out of luck" >&2; exit 1 ;;
+esac
+"""
+
+
+def print_lines(ann, lines, options=""):
+    ann.write({"lines": "".join(f"{line}\n" for line in lines)})
+    ann.ok(f"zg submit --wait --array 1-{len(lines)} {options} {PRINT_LINE}")
+
+
+def table(ann, options=""):
+    return list(csv.DictReader(ann.ok(f"zg table last {options}").splitlines()))
+
+
+def test_all_rows_are_sorted_by_number_and_those_without_one_come_last(ann):
+    numbers = random.Random(1)
+    losses = [numbers.uniform(-1, 1) * 10 ** numbers.randint(-9, 9) for _ in range(1200)]
+    odd = [json.dumps({"loss": float("nan")}), "no JSON", '{"other": 1}', '{"loss": null}']
+    print_lines(ann, [*odd, *(json.dumps({"loss": loss}) for loss in losses)])
+
+    for options, is_descending in [("", False), ("--descending", True)]:
+        rows = table(ann, f"--sort loss {options}")
+        assert [float(row["loss"]) for row in rows[:-4]] == sorted(losses, reverse=is_descending)
+        assert sorted(row["chunk"] for row in rows[-4:]) == ["1", "2", "3", "4"]
+
+    ann.fails("zg table last --sort los", "los", "loss")
+
+
+def test_fields_keep_their_values_and_hide_no_other_column(ann):
+    line = {"state": "good", "lr": 2, "id": 2**63 + 1, "text": 'a,"b" é', "deep": {"a": [1]}}
+    ann.write({"line": json.dumps(line | {"long": "x" * 100_000}) + "\n"})
+    ann.ok("zg submit --wait --param lr=1e-3 -- cat line")
+
+    (row,) = table(ann)
+    assert (row["state"], row["out.state"]) == ("finished", "good")
+    assert (row["lr"], row["out.lr"]) == ("1e-3", "2")
+    assert (row["id"], row["text"], len(row["long"])) == (str(line["id"]), line["text"], 100_000)
+    assert json.loads(row["deep"]) == line["deep"]
+
+
+def test_a_terminal_gets_aligned_columns(ann):
+    print_lines(ann, ['{"name": "a", "loss": 10}', '{"name": "longer", "loss": 9}'])
+
+    shown = ann.ok("script -qec 'zg --color never table last --sort loss' /dev/null")
+    head, first, second = shown.splitlines()
+    assert "," not in shown
+    assert head.lower().index("name") == first.index("longer") == second.index(" a ") + 1, shown
+
+
+def test_python_gets_the_same_table(ann):
+    print_lines(ann, ['{"loss": NaN}', '{"loss": 10}', '{"loss": 9.5}', "none"])
+    ann.activate(make_venv(ann.home / "venv"))
+    number = ann.json("job info last", "job")["number"]
+
+    rows = f"ziggurat.Client().job({number}).table(sort='loss')"
+    program = f"import ziggurat; print([(row['chunk'], row['loss']) for row in {rows}])"
+    ann.ok(f'python -c "{program}"', "[(3, 9.5), (2, 10), (1, nan), (4, None)]\n")
+    assert [row["chunk"] for row in ann.json("table last --sort loss", "rows")] == [3, 2, 1, 4]
+
+
+def test_the_commonest_error_comes_first_with_its_parameters(ann):
+    ann.write({"train": FAILING})
+    ann.fails("zg run --param lr=0.5,0.1,1 --param seed=1-8 -- ./train {lr} {seed}")
+
+    groups = [line.strip() for line in ann.ok("zg explain last").splitlines() if " x `" in line]
+    assert groups == [
+        "8 x `loss is NaN at step N`, all with lr=1",
+        "3 x `no such file: PATH`",
+        "1 x `out of luck`",
+    ]
+
+
+def test_a_sample_is_named_and_covers_the_whole_job(ann):
+    script = "test $ZG_CHUNK -le 400 && echo early >&2 || echo late >&2; exit 1"
+    ann.fails(f"zg submit --wait --array 1-1600 --no-input --shell '{script}'")
+
+    text = ann.ok("zg explain last")
+    assert "sample" in text and 0 < text.index("`late`") < text.index("`early`"), text
+
+
+def test_a_line_that_is_only_how_far_a_chunk_got_is_no_result(ann):
+    script = """#!/bin/bash
+    printf '%0400000d\\r{"loss": %d, "pad": "%02000d"}\\n' 0 $ZG_CHUNK 0
+    case $ZG_CHUNK in
+        1) kill -SEGV $$ ;;
+        2) printf 'RuntimeError: %s\\n' $(printf 'x%.0s' {1..3000}) >&2; exit 1 ;;
+    esac
+    """
+    ann.write({"train": script})
+    ann.fails("zg submit --wait --array 1-3 -- ./train")
+
+    assert [row["loss"] for row in table(ann, "--sort loss")] == ["3", "", ""]
+    text = ann.ok("zg explain last")
+    assert "1 failed with signal 11" in text and "1 x `RuntimeError: xxx" in text, text
