@@ -238,7 +238,7 @@ fn a_stopped_worker_blocks_readers_only_briefly_and_mounts_again_when_it_continu
     assert_eq!(mounted.listed(), [""; 0]);
     signal(running.child.id(), Signal::CONT);
     wait_until("the worker mounts again", Duration::from_secs(10), || {
-        mounted.listed().len() == 1
+        mounted.listed().len() == 2
     });
     let (cause, stdout, stderr) = mounted.run(&inputs, "cksum <\"$ZG_INPUT_DIR/f\" | wc -l");
     assert_eq!((cause, &*stdout), (Cause::None, "1\n"), "{stderr}");
