@@ -2,7 +2,7 @@
 
 use crate::scenario::{self, LB1, MASTER, Scenario, a_worker, job};
 use wire::job::Input;
-use wire::{Duration, FixedPart, NodeId, ReadOutput, RequeueChunk, WorkerRequest};
+use wire::{Duration, FixedPart, Message, NodeId, ReadOutput, RequeueChunk, WorkerRequest};
 use worker::core::{Disturbance, Event, RunEnd, StartTrouble};
 
 const J1: u8 = 1;
@@ -111,6 +111,27 @@ fn chunks_whose_inputs_do_not_fit_on_the_disk_wait_for_free_space() {
     );
     assert_eq!(worker.step(Event::DiskLow { is_low: false }), ["stage j1"]);
     assert_eq!(worker.step(Event::Staged { job: job(J1) }).len(), 2);
+}
+
+#[test]
+fn results_use_no_field_that_masters_of_the_first_release_would_refuse() {
+    const FIRST_RELEASE_SIZE: usize = 188;
+
+    let mut worker = a_worker().with_one_load_balancer().build();
+    let space = wire::health::DiskSpace { free: 1, size: 2 };
+    worker.step(Event::SpaceMeasured { space });
+    worker.spec.command.is_noop = true;
+    worker.assign(1, job(J1), 0, 1);
+    worker.tick();
+
+    let is_batch = |frame: &&Vec<u8>| match Message::decode(frame) {
+        Ok(Message::WorkerStatus(status, _)) => status.num_runs > 0,
+        _ => false,
+    };
+    let mut frames = worker.frames.iter().map(|(_, frame)| frame);
+    let batch = frames.find(is_batch).expect("it has reported the chunk");
+    let newer = &batch[FIRST_RELEASE_SIZE..wire::Kind::WorkerStatus.fixed_size()];
+    assert!(newer.iter().all(|byte| *byte == 0), "{newer:?}");
 }
 
 #[test]

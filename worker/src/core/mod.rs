@@ -496,8 +496,6 @@ impl Worker {
             confirmed_index: self.assignment.confirmed_index,
             is_full: self.is_disk_low,
             is_stalled: self.is_disk_stalled,
-            disk_free: self.disk_space.free,
-            disk_size: self.disk_space.size,
             ..WorkerStatus::DEFAULT
         }
     }

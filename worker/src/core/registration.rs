@@ -326,6 +326,9 @@ impl Worker {
         let status = WorkerStatus {
             state: StatusState::Idle as u8,
             num_items,
+            // Results lack these: masters of 0.1.0 refuse a log entry that uses a newer field.
+            disk_free: self.disk_space.free,
+            disk_size: self.disk_space.size,
             ..self.status()
         };
         self.inputs.add_to(status)
