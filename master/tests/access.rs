@@ -16,7 +16,7 @@ use wire::result::{Bundle, ChunkResult};
 use wire::view::LayerReads;
 use wire::{
     AccountId, Audience, ChunkRange, ChunkState, ClientKey, Duration, FileId, FixedPart, ForgetJob,
-    JobId, NodeId, ReadOutput, Record, RequeueChunk, Role, Scope, SessionRequest, Watch,
+    JobId, NodeId, OpenStream, ReadOutput, Record, RequeueChunk, Role, Scope, Watch,
 };
 
 const OPERATOR: ClientKey = ClientKey([0; 32]);
@@ -150,11 +150,10 @@ fn the_job_of_another_account_appears_not_to_exist() {
             ..wire::SignalChunk::DEFAULT
         }
         .frame(CLIENT, b""),
-        SessionRequest {
+        OpenStream {
             request: 2,
             job_uuid: J1,
-            session: 5,
-            ..SessionRequest::DEFAULT
+            ..OpenStream::DEFAULT
         }
         .frame(CLIENT, b""),
         Watch {

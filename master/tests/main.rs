@@ -24,6 +24,7 @@ mod remains;
 mod reuse;
 mod scenario;
 mod shell_master;
+mod streams;
 mod succession;
 mod usage;
 mod watch;

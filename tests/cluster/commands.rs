@@ -70,17 +70,8 @@ fn a_placeholder_in_the_arguments_is_replaced_on_request() {
 }
 
 #[test]
-fn standard_input_is_passed_on_request_and_noted_if_unread() {
+fn standard_input_is_stored_on_request() {
     let dev = Dev::start(1);
-    let unread = typed(&dev, "echo hello | zg run -- cat").expect_success();
-    assert_eq!(
-        (
-            unread.text().as_str(),
-            unread.stderr.matches("add --stdin -\n").count()
-        ),
-        ("", 1),
-        "{unread:?}"
-    );
     let read = typed(&dev, "echo hello | zg run --stdin - -- cat").expect_success();
     assert_eq!(
         (read.text().as_str(), read.stderr.contains("--stdin")),

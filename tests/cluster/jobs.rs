@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read};
+use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 
 use serde_json::{Value, json};
@@ -397,11 +398,12 @@ fn interrupting_a_run_whose_job_has_ended_cancels_nothing() {
         .expect("it starts");
     let mut printed = child.stdout.take().expect("piped");
     printed.read_exact(&mut [0]).expect("printing has begun");
+    dev.zg(&["wait", "last"]).expect_success();
     signal(child.id() as libc::pid_t, libc::SIGINT);
     std::io::copy(&mut printed, &mut std::io::sink()).expect("read to its end");
     let output = child.wait_with_output().expect("it ends");
     let told = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(130), "{told}");
+    assert_eq!(output.status.signal(), Some(libc::SIGINT), "{told}");
     let job = dev.job("last");
     assert!(
         told.contains(&format!("Job {} had already ended", job["number"]))

@@ -99,7 +99,17 @@ class Cluster(AbstractContextManager):
             "ip link add switch address 02:00:00:00:00:01 up type bridge && "
             f"ip address add {self.server.address}/24 dev switch"
         )
-        self.operator.start("server", f"zg server init --address {self.server.address}", "ready:")
+        init = f"zg server init --address {self.server.address}"
+        self.servers = {self.server: self.operator.start("server", init, "ready:")}
+
+    def add_servers(self, count):
+        """Adds servers, and waits until their masters vote. `servers` has their processes."""
+        for _ in range(count):
+            machine = self.add_machine(f"server{len(self.servers) + 1}")
+            self.operator.ok("zg invite server")
+            invitation = hand_over("server", self.operator, machine.root)
+            self.servers[machine] = machine.root.start("server", f"zg join {invitation}", "ready:")
+        until("they vote", lambda: len(self.operator.nodes("master")) == len(self.servers))
 
     def add_machine(self, name, **options):
         """Returns a new machine that has `zg` and reaches the server. See `Machine` for options."""

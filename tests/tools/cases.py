@@ -69,6 +69,18 @@ def submitit_checkpoint():
     return executor.submit(Squares()).result()
 
 
+def hydra_submitit():
+    """The output of its jobs goes to directories that do not exist yet."""
+    Path("app.py").write_text(
+        "import hydra\n@hydra.main(version_base=None)\n"
+        "def main(config): open(f'square{config.n}', 'w').write(str(config.n ** 2))\n"
+        "if __name__ == '__main__': main()\n"
+    )
+    sweep = ["-m", "+n=range(10)", "hydra/launcher=submitit_slurm"]
+    subprocess.run([sys.executable, "app.py", *sweep], check=True)
+    return sum(int(path.read_text()) for path in Path().glob("square?"))
+
+
 def job_in_a_job():
     """A job finds itself in the queue, and submits the next one."""
     inner = f"echo {SUM} > inner.txt"
@@ -168,6 +180,7 @@ CASES = [
     client,
     submitit,
     submitit_checkpoint,
+    hydra_submitit,
     job_in_a_job,
     dask_jobqueue,
     parsl,

@@ -99,7 +99,7 @@ fn kinds(text: &mut String) {
         );
         for field in row.fields {
             let type_name = match field.type_name {
-                "NodeId" | "JobId" | "FileId" | "[u8; 16]" => "uuid",
+                "NodeId" | "JobId" | "FileId" | "StreamId" | "[u8; 16]" => "uuid",
                 "BootNonce" => "u64",
                 "bool" => "u8, 1 = true",
                 "Bit16" => "u16, bit 0",

@@ -11,7 +11,7 @@ use std::fmt;
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use crate::{BootNonce, ClientKey, FileId, Hash, JobId, Kind, NodeId, U16, U32, U64};
+use crate::{BootNonce, ClientKey, FileId, Hash, JobId, Kind, NodeId, StreamId, U16, U32, U64};
 
 /// Size of `generic_message` in bytes.
 pub const HEADER_SIZE: usize = 25;
@@ -288,6 +288,7 @@ fields! {
     u64 as U64, zero 0, value => U64::new(value), packed => packed.get();
     BootNonce as U64, zero Self::NONE, boot => U64::new(boot.0), packed => Self(packed.get());
     NodeId as UuidHalves, zero Self::NIL, id => id.0.into(), halves => Self(halves.bytes());
+    StreamId as UuidHalves, zero Self::NIL, id => id.0.into(), halves => Self(halves.bytes());
     JobId as UuidHalves, zero Self::NIL, id => id.0.into(), halves => Self(halves.bytes());
     FileId as UuidHalves, zero Self::NIL, id => id.0.into(), halves => Self(halves.bytes());
     [u8; 16] as UuidHalves, zero [0; 16], uuid => uuid.into(), halves => halves.bytes();

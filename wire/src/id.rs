@@ -85,6 +85,17 @@ uuid_id!(
     /// Id of a file: a uuid v8 derived from the BLAKE3 hash of its content.
     FileId, "file id"
 );
+uuid_id!(
+    /// Id of a stream: a uuid v4, created by the client. It is secret, because a relay connects the peers that use it.
+    StreamId, "stream id"
+);
+
+impl StreamId {
+    /// Creates a random id. For clients only.
+    pub fn random() -> Self {
+        Self(Uuid::new_v4().into_bytes())
+    }
+}
 
 impl NodeId {
     /// Creates a random id. For shells only; cores receive their ids.

@@ -50,8 +50,8 @@ pub mod run;
 pub mod running;
 pub mod secret;
 pub mod segment;
-mod session;
 mod status;
+pub mod stream;
 pub mod survey;
 pub mod suspicion;
 mod table;
@@ -75,7 +75,7 @@ pub use doc::{FieldRow, KindRow};
 pub use error_code::ErrorCode;
 pub use header::{DecodeError, FixedPart, GenericMessage, HEADER_SIZE, Header, UuidHalves};
 pub use id::{
-    BootNonce, ClientKey, FileAddress, FileId, Hash, JobId, NodeId, ParseIdError, PeerId,
+    BootNonce, ClientKey, FileAddress, FileId, Hash, JobId, NodeId, ParseIdError, PeerId, StreamId,
 };
 pub use master::{Contacts, MasterAction, MasterAddress, Masters};
 pub use master_link::{MasterLink, NodeNames};
@@ -83,7 +83,6 @@ pub use message::*;
 pub use node_name::{NodeName, select_nodes};
 pub use refusal::{error_frame, refusal};
 pub use resources::Resources;
-pub use session::{SessionCommand, SessionStep, TerminalSize};
 pub use status::{
     Cause, ChunkState, DependencyKind, EntryKind, Executor, FileClass, FilePart, JobState, Keep,
     KeyKind, NodeState, OutputStream, Role, SandboxLevel, Scope, SignalTarget, StatusState,

@@ -2,7 +2,7 @@
 //!
 //! The table is the only definition of the messages: number, senders, fields with their defaults,
 //! and body. `messages!` generates their types, and `doc/wire.md` is generated from it. Numbers are
-//! never reused. Kinds 1 to 4 come from the original protocol (called "the seed" in names): their
+//! never reused; 59 and 60 are retired. Kinds 1 to 4 come from the original protocol (called "the seed" in names): their
 //! original fields come first, and newer fields are appended.
 //!
 //! A *boot* is one run of a node's process. An *epoch* is the period in which one load balancer is
@@ -12,7 +12,7 @@
 
 use crate::header::{Bit16, Bit32};
 use crate::table::{inbound, messages};
-use crate::{BootNonce, ClientKey, FileId, Hash, JobId, NodeId};
+use crate::{BootNonce, ClientKey, FileId, Hash, JobId, NodeId, StreamId};
 
 messages! {
     /// Assigns a range of chunks of one job to a worker. If `count` is 0, the assignment with this sequence number has been withdrawn, and the worker only acknowledges the number.
@@ -644,31 +644,6 @@ messages! {
         was_running: bool;
     } body "None."
 
-    /// Exchanges data with a *session*: a command that runs in the sandbox of a chunk's program. The leader forwards the request to the chunk's worker.
-    59 SessionRequest "session_request" from [Master Gateway Client] min 65 {
-        request: u64;
-        job_uuid: JobId;
-        /// Index of the chunk.
-        chunk: u32;
-        /// Current attempt of the chunk; set by the leader.
-        attempt: u32;
-        /// Identifies the session; chosen by the client.
-        session: u64;
-    } body "The record `SessionStep`."
-
-    /// Answers `session_request`.
-    60 SessionReply "session_reply" from [Master Worker] min 44 {
-        request: u64;
-        /// The chunk is running, and its worker has this session or has tried to start it.
-        is_found: bool;
-        /// Number of input bytes that the worker has accepted.
-        taken: u64;
-        /// The command has ended, and all its output is sent.
-        has_ended: bool;
-        /// Valid if the command has ended.
-        exit_code: u8;
-    } body "The command's output from the requested offset on; empty = there is no new output yet."
-
     /// Makes results of an earlier job with the same owner and array the results of the same chunks of a job, unless these have ended. Answered with `committed`.
     61 AdoptResults "adopt_results" from [Client Gateway] min 49 {
         request: u64;
@@ -754,6 +729,58 @@ messages! {
         request: u64;
         job_uuid: JobId;
     } body "The record `ViewAnswer`."
+
+    /// Opens a stream to a running chunk, or moves it to another relay. The leader chooses the relay, and forwards the request to the chunk's worker. If the chunk is not running, the leader waits up to a second for its start.
+    72 OpenStream "open_stream" from [Master Gateway Client] min 105 {
+        request: u64;
+        job_uuid: JobId;
+        /// Index of the chunk.
+        chunk: u32;
+        /// The attempt that has the stream. For a new stream, the leader sets it.
+        attempt: u32;
+        stream: StreamId;
+        /// The worker that has the stream; zero = the stream is new.
+        worker_uuid: NodeId;
+        /// The relay that has failed; zero = none.
+        relay_uuid: NodeId;
+    } body "The record `StreamPurpose`. From the leader: the record `StreamOrder`."
+
+    /// Answers `open_stream`.
+    73 StreamOpened "stream_opened" from [Master Worker] min 62 {
+        request: u64;
+        /// The attempt that has the stream; 0 = the stream is not open.
+        attempt: u32;
+        worker_uuid: NodeId;
+        /// Identifies this run of the chunk.
+        run: u64;
+        /// The stream cannot be opened later either: the chunk has ended, or the stream has.
+        is_over: bool;
+    } body "From the leader, if the stream is open: the record `RelayAddress`."
+
+    /// Carries bytes of a stream and acknowledges those of the other direction. Each end sends one at least every second. A storage node forwards it to the other end.
+    74 StreamPacket "stream_packet" from [Worker Storage Gateway Client] min 77 {
+        stream: StreamId;
+        /// Offset of the body in the stream.
+        offset: u64;
+        /// Bytes received without a gap.
+        received: u64;
+        /// The receiver of this packet may send the bytes below this offset.
+        limit: u64;
+        /// Starts at 1, and rises whenever the sender goes back to its first unacknowledged byte.
+        round: u32;
+        /// The last `round` of the other end in which a packet was missed; 0 = none.
+        missed_round: u32;
+        /// No bytes follow the body.
+        is_last: bool;
+        /// The last byte of the other direction has arrived.
+        has_last: bool;
+        /// The sender has received nothing through this relay yet.
+        wants_answer: bool;
+        /// The sender no longer has the stream.
+        is_reset: bool;
+        /// The packet is from the worker's end.
+        is_from_worker: bool;
+    } body "At most 64 KiB of the stream."
 }
 
 inbound! {
@@ -761,7 +788,7 @@ inbound! {
     ToMaster Master {
         WorkerStatus FileRequest Error NodeHello Lost LoadBalancerHeartbeat SubmitJob CancelJob RecordFile Query Watch
         ChangeMaster DropFiles PinFile ForgetJob ChangeNode LedgerCommand ReadOutput OutputRead ChangeAccess ShareJob
-        ChangeJob SubmitGraph RequeueChunk ChunkRequeued SessionRequest SessionReply AdoptResults ExplainJob
+        ChangeJob SubmitGraph RequeueChunk ChunkRequeued OpenStream StreamOpened AdoptResults ExplainJob
         JobExplained SignalChunk ChunkSignaled SwitchBuild LeaseRequest WorkerSurvey AnswerView
     }
 }
@@ -785,7 +812,7 @@ inbound! {
     /// The messages that a worker accepts.
     ToWorker Worker {
         WorkerRequest FileRequest Error NodeWelcome InventoryRequest Retract Kill ResultConfirmed LeaderHeartbeat
-        ReadOutput Answer RequeueChunk SessionRequest SignalChunk LeaseReply
+        ReadOutput Answer RequeueChunk OpenStream SignalChunk LeaseReply
     }
 }
 
@@ -793,7 +820,7 @@ inbound! {
     /// The messages that a storage node accepts.
     ToStorage Storage {
         FileRequest Error NodeWelcome LeaderHeartbeat Committed PutBegin PutBlock PutCommit HaveRequest CopyFiles
-        ReconcileFiles Answer
+        ReconcileFiles Answer StreamPacket
     }
 }
 
@@ -801,6 +828,6 @@ inbound! {
     /// The messages that a client accepts. Any node that stores or fetches a file is a client of the storage node.
     ToClient Client {
         FileResponse Error JobAccepted Committed Answer WatchBatch PutGrant PutAck PutDone HaveResponse LedgerReply
-        OutputRead ChunkRequeued SessionReply JobExplained ChunkSignaled
+        OutputRead ChunkRequeued StreamOpened StreamPacket JobExplained ChunkSignaled
     }
 }

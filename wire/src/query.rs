@@ -573,6 +573,21 @@ pub struct ListAsking {
     pub is_uploading: bool,
 }
 
+/// Asks for which of these workers the chunks of other accounts wait.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct FindWanted {
+    /// A worker is listed once for each chunk of the sender that could make room.
+    #[bilrost(tag(1), encoding(packed))]
+    pub workers: Vec<NodeId>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct WantedWorkers {
+    /// The items of `FindWanted::workers` whose room is needed.
+    #[bilrost(tag(1), encoding(packed))]
+    pub workers: Vec<NodeId>,
+}
+
 /// Implements the traits of the queries, and defines `AnyQuestion`. A list has the type of its
 /// items in brackets.
 macro_rules! questions {
@@ -666,4 +681,5 @@ questions! {
     40 AskView "view" -> ViewNews;
     41 ListAsking "asking jobs" -> AskingJobs;
     42 ShareReads "reads" -> LayerReads;
+    43 FindWanted "wanted workers" -> WantedWorkers;
 }

@@ -204,6 +204,7 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
         [word, path, source] if word == "mount" && source.to_str().is_some() => {
             subprocess::finish(mount_and_send(Path::new(path), &source.to_string_lossy()))
         }
+        [word, port] if word == "connect" => subprocess::finish(crate::port::connect(port)),
         [word, directory] if word == "try-overlay" => {
             subprocess::finish(sandbox::overlay::try_in(Path::new(directory)))
         }

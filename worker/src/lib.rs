@@ -9,6 +9,7 @@ pub mod core;
 pub mod guest;
 pub mod listing;
 pub mod mount;
+mod port;
 pub mod shell;
 mod subprocess;
 pub mod supply;

@@ -2,7 +2,7 @@
 //!
 //! One thread owns the core, the endpoint and the slots. It leaves slow work to helper threads,
 //! which fetch inputs (stagers), store outputs (uploader) and delete leftover files (sweeper).
-//! `inputs`, `runs` and `outputs` each have their own state; the other modules serve all three.
+//! `inputs`, `runs`, `outputs` and `streams` each have their own state; the other modules serve them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -14,7 +14,7 @@ use content::LocalIdentity;
 use node::metrics::{About, Exporter};
 use node::{Certificate, Clock, Endpoint, NodeIdentity, PeerClass, signal};
 use wire::abilities::Lack;
-use wire::{Duration, FixedPart, Instant, JobId, MasterAddress, PeerId, Role, SessionReply};
+use wire::{Duration, Instant, JobId, MasterAddress, PeerId, Role};
 
 use crate::config::Config;
 use crate::core::{Action, Event, JobDetails, Parcel, ServerAddress, Worker};
@@ -32,6 +32,7 @@ mod scope;
 mod scratch;
 mod start;
 mod storage;
+mod streams;
 mod sweep;
 
 use directory::Directory;
@@ -44,6 +45,7 @@ use runs::chunk_run::ChunkRun;
 use runs::user::UserError;
 use scratch::Scratch;
 use storage::StorageList;
+use streams::StreamState;
 use sweep::Sweeper;
 
 const EVENTS_PER_TURN_MAX: usize = 256;
@@ -217,6 +219,7 @@ struct Shell {
     runs: RunState,
     inputs: InputState,
     outputs: OutputState,
+    streams: StreamState,
     pending: VecDeque<Pending>,
     actions: Vec<Action>,
 }
@@ -301,7 +304,6 @@ impl Shell {
         if self.disk.due <= self.now {
             self.check_disk()?;
             self.runs.slots.record_runs(self.clock.wall());
-            self.end_unused_sessions();
         }
         self.measure_runs()?;
 
@@ -326,6 +328,7 @@ impl Shell {
 
         self.poll_inputs()?;
         self.poll_outputs()?;
+        self.poll_streams()?;
         self.step(Event::Tick {
             at: self.clock.wall(),
         })
@@ -524,22 +527,14 @@ impl Shell {
                 is_engine_to_blame,
             } => self.evict(slot, run, resource, held, is_engine_to_blame),
             Action::Clean { slot, run, is_kept } => self.clean(slot, run, is_kept),
-            Action::Collect { slot, run: _, take } => self.collect(slot, take),
+            Action::Collect { slot, run, take } => {
+                self.streams.end_run(run);
+                self.collect(slot, take);
+            }
             Action::StopCollecting { slot, run } => self.runs.slots.at(slot).stop_pack(run),
             Action::Upload { job: _, run } => self.outputs.upload(run),
             Action::Release { run } => self.release_outputs(run),
-            Action::Converse {
-                to,
-                slot,
-                run,
-                request,
-                session,
-                step,
-            } => {
-                let (reply, output) = self.converse(slot, run, session, &step);
-                let frame = SessionReply { request, ..reply }.frame(self.core.node(), &output);
-                return self.perform(Action::Send { to, frame });
-            }
+            Action::OpenStream(request) => return self.open_stream(*request),
             Action::SendOutput {
                 to,
                 slot,

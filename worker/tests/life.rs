@@ -2,7 +2,11 @@
 
 use crate::scenario::{self, LB1, MASTER, Scenario, a_worker, job};
 use wire::job::Input;
-use wire::{Duration, FixedPart, Message, NodeId, ReadOutput, RequeueChunk, WorkerRequest};
+use wire::stream::{RelayAddress, StreamOrder, StreamPurpose};
+use wire::{
+    Duration, FixedPart, Message, NodeId, OpenStream, ReadOutput, Record, RequeueChunk,
+    WorkerRequest,
+};
 use worker::core::{Disturbance, Event, RunEnd, StartTrouble};
 
 const J1: u8 = 1;
@@ -703,6 +707,34 @@ fn nothing_starts_while_the_disk_is_almost_full() {
     let starts = worker.step(Event::DiskLow { is_low: false });
     assert_eq!(starts, ["start j1.0 attempt 1 in 0"]);
     assert_eq!(worker.tick(), ["lb1: idle free 1"]);
+}
+
+#[test]
+fn a_stream_is_opened_only_to_the_requested_attempt() {
+    let mut worker = a_worker().slots(1).with_one_load_balancer().build();
+    worker.assign(1, job(J1), 0, 2);
+    let order = StreamOrder {
+        purpose: StreamPurpose::Stdin.to_record(),
+        relay: RelayAddress {
+            node: NodeId([8; 16]),
+            endpoint: "tcp://relay:7201".into(),
+            key: wire::ClientKey([8; 32]),
+        },
+    };
+    let mut open = |chunk, attempt| {
+        let request = OpenStream {
+            request: 7,
+            job_uuid: job(J1),
+            chunk,
+            attempt,
+            ..OpenStream::DEFAULT
+        };
+        worker.receives(MASTER, request.frame(NodeId([9; 16]), &order.to_record()))
+    };
+
+    assert_eq!(open(0, 1), ["open Stdin to j1.0"]);
+    assert_eq!(open(0, 2), ["master: stream 7 of attempt 0"]);
+    assert_eq!(open(1, 1), ["master: stream 7 of attempt 0"]);
 }
 
 #[test]

@@ -249,12 +249,12 @@ fn a_program_may_write_to_a_file_of_the_machine() {
     );
     assert!(!dir.path("stdout").exists());
     let mut start = dir.script("true");
-    start.stdout_file = Some(string("/no/such/log"));
+    start.stdout_file = Some(string("/dev/null/log"));
     let (exit_code, message) = failure(&mut slot, start);
     assert_eq!(
         (
             exit_code,
-            message.contains("cannot write standard output to /no/such/log")
+            message.contains("cannot write standard output to /dev/null/log")
         ),
         (126, true),
         "{message}"

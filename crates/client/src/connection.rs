@@ -69,7 +69,7 @@ pub struct Connection {
     pub(crate) transfer: Option<(u64, u64)>,
     pub(crate) endpoint: Endpoint,
     /// The masters of `cluster`, and those learned from redirects.
-    masters: Masters,
+    pub(crate) masters: Masters,
     /// The master that is first in `cluster.toml`.
     first: PeerId,
     /// Connections to storage nodes, each with the node's endpoint.
@@ -463,7 +463,7 @@ impl Connection {
     }
 
     /// The master that receives requests: the presumed leader.
-    fn target(&self) -> PeerId {
+    pub(crate) fn target(&self) -> PeerId {
         self.masters
             .target()
             .expect("`open` refuses a cluster without masters")
@@ -501,7 +501,7 @@ impl Connection {
 
     /// Fails if repeating the request is useless. Otherwise returns the error to report at the
     /// deadline.
-    fn on_refusal(
+    pub(crate) fn on_refusal(
         &mut self,
         code: Option<ErrorCode>,
         detail: String,
@@ -532,7 +532,7 @@ impl Connection {
         }
     }
 
-    fn endpoints(&self) -> String {
+    pub(crate) fn endpoints(&self) -> String {
         let addresses = self.masters.addresses();
         let endpoints: Vec<&str> = addresses.map(|(_, master)| &*master.endpoint).collect();
         match &self.cluster.via {

@@ -74,7 +74,21 @@ pub enum ClientError {
     Protocol(String),
 }
 
+/// The errors after which the same request may succeed.
+pub(crate) const OUTAGES: [ErrorCode; 5] = [
+    ErrorCode::NoLeader,
+    ErrorCode::NotLeader,
+    ErrorCode::NotReady,
+    ErrorCode::NoStorage,
+    ErrorCode::Busy,
+];
+
 impl ClientError {
+    /// True if the cluster cannot serve a request now, but may later.
+    pub fn is_outage(&self) -> bool {
+        self.code().is_ok_and(|code| OUTAGES.contains(&code))
+    }
+
     /// The code for programs. The ledger has codes of its own.
     pub fn code(&self) -> Result<ErrorCode, &ledger::Rejection> {
         Ok(match self {

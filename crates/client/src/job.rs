@@ -7,6 +7,7 @@ use wire::job::{JobBody, JobSpec};
 use wire::job::{JobDemand, JobShape, WAIT_HINT};
 use wire::query::{DefinitionPlace, GetDefinition};
 use wire::record::JobRecord;
+use wire::stream::ClientStdin;
 use wire::view::JobView;
 use wire::{
     CancelJob, ChangeJob, ChunkRange, ErrorCode, FileAddress, FileId, FixedPart, JobId, Message,
@@ -196,7 +197,8 @@ impl Connection {
     ) -> Result<(), ClientError> {
         let has_begin = draft.spec.start.begin_at.is_some();
         let has_view = draft.spec.project.view.is_some();
-        if !has_begin && !is_singleton && !has_view && draft.spec.cache.is_none() {
+        let has_stdin = draft.spec.inputs.client_stdin != ClientStdin::Unused;
+        if !has_begin && !is_singleton && !has_view && !has_stdin && draft.spec.cache.is_none() {
             return Ok(());
         }
 
@@ -211,6 +213,7 @@ impl Connection {
         };
         draft.keep_listings_of(&first);
         let first = first.spec;
+        draft.spec.inputs.client_stdin = first.inputs.client_stdin;
 
         if let Some((cache, first)) = draft.spec.cache.as_mut().zip(first.cache)
             && !cache.is_chosen

@@ -1,7 +1,7 @@
 //! Reads the output of a chunk, even while it runs, and delivers each byte once and in order.
 //!
-//! While the chunk runs, its output comes from the worker, through the leader. After the chunk has
-//! ended, the rest is read from storage.
+//! While the chunk runs, its output so far comes from the worker, through the leader, and further
+//! output through a stream (`follow.rs`). After the chunk has ended, the rest is read from storage.
 //!
 //! If a worker is lost, the chunk runs again, and most programs write the same output again. The
 //! repeated part is compared with the delivered bytes, and only new bytes are delivered. A program
@@ -22,8 +22,8 @@ use crate::{ClientError, Connection, ReadError};
 
 /// Time to wait for a worker's answer, before the state of the chunk is checked again.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval at which the output of a running chunk is read.
-pub const OUTPUT_INTERVAL: Duration = Duration::from_millis(300);
+/// Pause between two reads, which protects the leader.
+const READ_PAUSE: Duration = Duration::from_millis(300);
 /// Maximum number of answers, 1 MiB in total, that one read fetches from a worker. The limit
 /// protects the leader, which forwards them.
 const ANSWERS_PER_READ: usize = 16;
@@ -34,7 +34,7 @@ const HEAD_SIZE_MAX: u64 = 4 << 20;
 pub struct OutputCursor {
     job: JobId,
     chunk: u32,
-    stream: OutputStream,
+    pub(crate) stream: OutputStream,
     /// Offset of the first byte to deliver.
     begin: u64,
     /// If set, `begin` moves to this many bytes before the end as soon as the stream's length is
@@ -59,17 +59,17 @@ struct Delivered {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct RunIdentity {
-    worker: NodeId,
-    attempt: u32,
+pub(crate) struct RunIdentity {
+    pub(crate) worker: NodeId,
+    pub(crate) attempt: u32,
     /// The worker's number for the run. `None` if the run is known only from its result.
-    number: Option<u64>,
+    pub(crate) number: Option<u64>,
 }
 
 /// Why a read returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReadOutcome {
-    /// The running chunk has written more. Read again after `OUTPUT_INTERVAL`.
+    /// The running chunk has written more than was read.
     Partial,
     /// All output so far was delivered.
     UpToDate,
@@ -130,8 +130,12 @@ impl OutputCursor {
         *self = Self::new(self.job, self.chunk, self.stream, self.begin);
     }
 
+    pub(crate) fn chunk(&self) -> (JobId, u32) {
+        (self.job, self.chunk)
+    }
+
     /// Offset of the next byte to read.
-    fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         self.begin
             .saturating_add(self.repeated.as_ref().unwrap_or(&self.delivered).length)
     }
@@ -152,7 +156,7 @@ impl OutputCursor {
     }
 
     /// Records which run writes the next bytes. Returns false if `offset` has changed.
-    fn set_run(&mut self, run: RunIdentity) -> bool {
+    pub(crate) fn set_run(&mut self, run: RunIdentity) -> bool {
         let before = self.run.replace(run);
         if before.is_none_or(|before| before.is_same(&run)) || self.delivered.length == 0 {
             return true;
@@ -163,7 +167,7 @@ impl OutputCursor {
 
     /// Takes the next bytes and delivers the new ones. Returns false if they differ from what was
     /// delivered.
-    fn take(&mut self, mut bytes: &[u8], to: &mut dyn Write) -> io::Result<bool> {
+    pub(crate) fn take(&mut self, mut bytes: &[u8], to: &mut dyn Write) -> io::Result<bool> {
         if let Some(repeated) = &mut self.repeated {
             let rest = self.delivered.length - repeated.length;
             let (old, new) =
@@ -202,18 +206,7 @@ impl Write for CursorWriter<'_> {
 }
 
 impl Connection {
-    /// Writes new output to `to` and flushes it, without waiting for more. Reads at most 1 MiB of a
-    /// running chunk.
-    pub fn read_new_output(
-        &mut self,
-        cursor: &mut OutputCursor,
-        to: &mut dyn Write,
-    ) -> Result<ReadOutcome, ReadError> {
-        let outcome = self.read_part(cursor, to)?;
-        to.flush().map_err(ReadError::Output)?;
-        Ok(outcome)
-    }
-
+    /// Reads at most 1 MiB of a running chunk.
     fn read_part(
         &mut self,
         cursor: &mut OutputCursor,
@@ -249,56 +242,30 @@ impl Connection {
         Ok(ReadOutcome::Partial)
     }
 
-    /// Writes the output so far to `to`. With `follow`, continues until the chunk ends.
+    /// Writes the output so far to `to`, and flushes it.
     pub fn read_output(
         &mut self,
         cursor: &mut OutputCursor,
-        follow: bool,
         to: &mut dyn Write,
     ) -> Result<ReadOutcome, ReadError> {
-        let mut after = self.index;
         let deadline = self.clock.now() + ANSWER_TIMEOUT;
         // Without a fixed end, a chunk that writes faster than it is read would be read forever.
         let mut end = None;
         loop {
-            let outcome = self.read_new_output(cursor, to)?;
+            let outcome = self.read_part(cursor, to)?;
+            to.flush().map_err(ReadError::Output)?;
+
             let is_done = match outcome {
-                ReadOutcome::Partial => {
-                    !follow && cursor.offset() >= *end.get_or_insert(cursor.written)
-                }
-                ReadOutcome::UpToDate => !follow,
-                ReadOutcome::NoAnswer => !follow && self.clock.now() >= deadline,
-                ReadOutcome::Ended(_) | ReadOutcome::Changed { .. } => true,
+                ReadOutcome::Partial => cursor.offset() >= *end.get_or_insert(cursor.written),
+                ReadOutcome::NoAnswer => self.clock.now() >= deadline,
+                ReadOutcome::UpToDate | ReadOutcome::Ended(_) | ReadOutcome::Changed { .. } => true,
             };
             if is_done {
+                cursor.tail = None;
                 return Ok(outcome);
             }
-            after = self.wait_for_output(cursor, Some(after))?;
+            std::thread::sleep(READ_PAUSE);
         }
-    }
-
-    /// Waits for `OUTPUT_INTERVAL`, or until the chunk ends after log index `after` (`None` = now).
-    /// Returns the next value of `after`.
-    pub fn wait_for_output(
-        &mut self,
-        cursor: &OutputCursor,
-        after: Option<u64>,
-    ) -> Result<u64, ClientError> {
-        let mut after = after.unwrap_or(self.index);
-        let end = self.clock.now() + OUTPUT_INTERVAL;
-        while self.clock.now() < end {
-            let change = self.watch_job(cursor.job, after, Some(end))?;
-            after = change.index;
-            if change.job_ended
-                || change
-                    .ended
-                    .iter()
-                    .any(|range| range.contains(cursor.chunk))
-            {
-                break;
-            }
-        }
-        Ok(after)
     }
 
     /// Reads from the worker. Returns `None` if the chunk is not running or the worker does not
@@ -336,10 +303,7 @@ impl Connection {
         cursor: &mut OutputCursor,
         to: &mut dyn Write,
     ) -> Result<ReadOutcome, ReadError> {
-        let chunk = self.chunks_from(cursor.job, cursor.chunk, 1)?.pop();
-        let chunk = chunk.ok_or_else(|| {
-            ClientError::NotFound(format!("no chunk with index {}", cursor.chunk))
-        })?;
+        let chunk = self.chunk_at(cursor.job, cursor.chunk)?;
         match chunk.state {
             ChunkState::Waiting => return Ok(ReadOutcome::UpToDate),
             ChunkState::Running => return Ok(ReadOutcome::NoAnswer),

@@ -11,6 +11,7 @@ use node::Clock;
 use serde_json::json;
 use wire::ErrorCode;
 
+use crate::error::OUTAGES;
 use crate::escape::printable;
 use crate::{ClientError, OnProgress, ReadError};
 
@@ -25,6 +26,11 @@ pub struct Failure {
 }
 
 impl Failure {
+    /// True if the cluster could not serve a request, but may later.
+    pub fn is_outage(&self) -> bool {
+        OUTAGES.iter().any(|code| code.word() == self.code)
+    }
+
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self {
             exit: code.exit_code(),

@@ -84,6 +84,9 @@ pub struct JobRequest {
     /// even if its number has changed. zg sets it unless the command or the project has that word
     #[arg(skip)]
     pub ignores_chunk_numbers: bool,
+    /// A chunk that reads its standard input fails. zg sets it if it has input that it cannot pass on
+    #[arg(skip)]
+    pub withholds_stdin: bool,
 
     /// Run one chunk for each number, e.g. 1-1000, 1-1000:2 or 1,3,5-8
     ///
@@ -215,6 +218,9 @@ pub struct JobRequest {
     /// If FILE is -, the standard input of this command is used. It is read to its end before the
     /// job starts, and every chunk gets all of it. With a column, as in `--stdin {file}`, each
     /// chunk reads its own file.
+    ///
+    /// Without this option, `zg run` streams piped or redirected input to a job of one chunk. In any
+    /// other job, a chunk that reads such input fails.
     #[arg(long, value_name = "FILE", help_heading = COMMAND)]
     pub stdin: Option<Text>,
     /// Container image to run the command in

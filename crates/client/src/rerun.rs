@@ -101,6 +101,7 @@ impl Connection {
     /// The definition of a job, as a draft that keeps its owner.
     fn rerun_draft(&mut self, job: &JobRecord) -> Result<JobDraft, ClientError> {
         let mut draft = self.definition(job)?;
+        draft.spec.inputs.client_stdin = draft.spec.inputs.client_stdin.detached();
         if job.owner != self.own_account()? {
             draft.spec.rerun_of = Some(job.job);
         }

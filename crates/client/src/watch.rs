@@ -2,8 +2,8 @@
 //! something has changed.
 
 use wire::event::LogEvent;
-use wire::record::JobRecord;
-use wire::{ChunkRange, Duration, FixedPart, Instant, JobId, Reader, ToClient, Watch};
+use wire::record::{ChunkRecord, JobRecord};
+use wire::{ChunkRange, ChunkState, Duration, FixedPart, Instant, JobId, Reader, ToClient, Watch};
 
 use crate::{ClientError, Connection};
 
@@ -76,6 +76,33 @@ impl Connection {
             }
         }
         Ok(change)
+    }
+
+    /// Waits until the chunk with index `chunk` has ended, and returns its record.
+    pub fn wait_chunk(&mut self, job: JobId, chunk: u32) -> Result<ChunkRecord, ClientError> {
+        loop {
+            let record = self.chunk_at(job, chunk)?;
+            if record.state.is_terminal() {
+                return Ok(record);
+            }
+
+            // No event tells that a chunk is no longer stopping.
+            let is_stopping = record.state == ChunkState::Stopping;
+            let mut change = self.watch_job(job, self.index, None)?;
+            while !is_stopping
+                && !change.is_gap
+                && !change.job_ended
+                && !change.ended.iter().any(|range| range.contains(chunk))
+            {
+                change = self.watch_job(job, change.index, None)?;
+            }
+        }
+    }
+
+    /// The record of the chunk with index `chunk`.
+    pub fn chunk_at(&mut self, job: JobId, chunk: u32) -> Result<ChunkRecord, ClientError> {
+        let record = self.chunks_from(job, chunk, 1)?.pop();
+        record.ok_or_else(|| ClientError::NotFound(format!("no chunk with index {chunk}")))
     }
 
     /// Waits until a job has ended, and returns its record. Calls `progress` with each newer

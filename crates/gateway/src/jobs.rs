@@ -8,8 +8,8 @@ use std::path::Path;
 use axum::http::header::CONTENT_DISPOSITION;
 use client::request::{GraphJob, GraphRequest, Referents};
 use client::{
-    ClientError, Connection, GraphDraft, JobRequest, OutputCursor, ReadOutcome, RemainsChoice,
-    Rerun, ResultPages, ResultSelector, Submitted, shape,
+    ClientError, Connection, FollowedOutput, GraphDraft, JobRequest, OutputCursor, ReadOutcome,
+    RemainsChoice, Rerun, ResultPages, ResultSelector, Streams, Submitted, shape,
 };
 use serde_json::{Map, Value};
 use wire::change::JobStep;
@@ -604,7 +604,21 @@ pub fn logs(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult 
         if let Some(tail) = tail {
             cursor = cursor.tail(tail);
         }
-        check_outcome(connection.read_output(&mut cursor, follow, writer)?)
+        // Only this read can skip to the tail.
+        if !follow || tail.is_some() {
+            let outcome = connection.read_output(&mut cursor, writer)?;
+            if !follow || matches!(outcome, ReadOutcome::Changed { .. }) {
+                return check_outcome(outcome);
+            }
+        }
+
+        let streams = Streams::new(connection.cluster());
+        let output = FollowedOutput {
+            cursor: &mut cursor,
+            to: writer,
+        };
+        let (outcome, _) = connection.follow_output(&streams, &mut [output])?;
+        check_outcome(outcome)
     })?;
     Ok(reply::bytes(LOG_TYPE, body))
 }

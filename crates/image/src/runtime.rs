@@ -42,6 +42,8 @@ pub struct Container<'a> {
     pub edits: &'a ContainerEdits,
     /// The names of the system calls that fail. A Docker Engine uses its own list.
     pub denied_calls: &'a [&'a str],
+    /// The runtime gives the program a terminal. A Docker Engine does not.
+    pub has_terminal: bool,
 }
 
 /// The capabilities of root in a container: Docker's defaults without those for devices, raw
@@ -141,7 +143,7 @@ impl Container<'_> {
         let mut config = json!({
             "ociVersion": "1.0.0",
             "process": {
-                "terminal": false,
+                "terminal": self.has_terminal,
                 "user": { "uid": uid, "gid": gid, "additionalGids": groups },
                 "args": self.arguments,
                 "env": self.variables(),

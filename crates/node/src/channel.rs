@@ -4,8 +4,10 @@
 //! through its `Bell`. A channel to helpers can be `unbounded` if the core limits the number of
 //! items.
 
-pub use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, TrySendError, unbounded};
-use crossbeam::channel::{SendError, TryRecvError, bounded};
+pub use crossbeam::channel::{
+    Receiver, RecvTimeoutError, Sender, TryRecvError, TrySendError, unbounded,
+};
+use crossbeam::channel::{SendError, bounded};
 
 use crate::Bell;
 

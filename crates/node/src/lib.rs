@@ -42,6 +42,7 @@ pub mod settings;
 pub mod signal;
 mod socket;
 pub mod ssh;
+pub mod tcp_table;
 mod traffic;
 pub mod trial;
 mod tunnel;

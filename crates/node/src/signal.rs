@@ -2,11 +2,13 @@
 
 use std::ptr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, Ordering};
 
 use crate::bell::{Bell, BellState};
 
 static REQUESTED: AtomicBool = AtomicBool::new(false);
+/// The number of the last signal that has set `REQUESTED`.
+static LAST: AtomicI32 = AtomicI32::new(0);
 static BELL: AtomicPtr<BellState> = AtomicPtr::new(ptr::null_mut());
 
 /// Reports whether the process was asked to stop. SIGPIPE is ignored, so child processes must
@@ -51,6 +53,39 @@ impl Stop {
     }
 }
 
+/// Forgets a request to stop if it came from SIGINT, and returns true if so.
+pub fn take_interrupt() -> bool {
+    LAST.load(Ordering::SeqCst) == libc::SIGINT && REQUESTED.swap(false, Ordering::SeqCst)
+}
+
+/// Makes SIGHUP a request to stop, like SIGTERM.
+pub fn stop_on_hangup() {
+    set_action(
+        libc::SIGHUP,
+        on_signal as extern "C" fn(libc::c_int) as libc::sighandler_t,
+    );
+}
+
+/// Ends this process as a write to a closed pipe ends other programs.
+pub fn end_by_broken_pipe() -> ! {
+    end_by(libc::SIGPIPE)
+}
+
+/// Ends this process by SIGINT, if it has caught one. Only then does a shell leave its loop.
+pub fn end_if_interrupted() {
+    if LAST.load(Ordering::SeqCst) == libc::SIGINT {
+        end_by(libc::SIGINT)
+    }
+}
+
+fn end_by(signal: libc::c_int) -> ! {
+    set_action(signal, libc::SIG_DFL);
+    // SAFETY: it takes no pointer.
+    unsafe { libc::raise(signal) };
+    // The signal is blocked.
+    std::process::exit(128 + signal)
+}
+
 /// Lets SIGTERM and SIGINT end the process again. Returns true if one has arrived, which `exec`
 /// would forget.
 pub(crate) fn release() -> bool {
@@ -81,9 +116,10 @@ pub fn block_broken_pipe() {
     }
 }
 
-extern "C" fn on_signal(_: libc::c_int) {
+extern "C" fn on_signal(number: libc::c_int) {
     // SAFETY: __errno_location points to this thread's errno.
     let errno = unsafe { *libc::__errno_location() };
+    LAST.store(number, Ordering::SeqCst);
     REQUESTED.store(true, Ordering::SeqCst);
     let bell = BELL.load(Ordering::SeqCst);
     // SAFETY: null, or leaked by `install`. Ringing uses only atomics and write(2), which signal

@@ -15,7 +15,7 @@ use rustix::fs::{rmdir, unlink};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
 use rustix::pipe::{PipeFlags, pipe_with};
-use rustix::process::{Pid, WaitOptions, chdir, setpgid, waitpid};
+use rustix::process::{Pid, WaitOptions, chdir, ioctl_tiocsctty, setpgid, setsid, waitpid};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
 /// Mount point of control groups, hidden from container runtimes. The slot already has its own
@@ -53,6 +53,7 @@ pub(crate) struct ContainerLaunch<'a> {
     pub(crate) arguments: &'a [*const c_char],
     pub(crate) variables: &'a [*const c_char],
     pub(crate) files: &'a [OwnedFd; 3],
+    pub(crate) has_terminal: bool,
     /// See `StartProgram::container`.
     pub(crate) directory: &'a CStr,
     /// See `StartProgram::inputs`.
@@ -108,7 +109,7 @@ impl ContainerLaunch<'_> {
             }
         }
 
-        let isolated = setpgid(None, None)
+        let isolated = lead_group(self.has_terminal.then_some(&self.files[0]))
             // SAFETY: only unsharing the descriptor table would be unsafe.
             .and_then(|()| unsafe { unshare_unsafe(UnshareFlags::NEWNS) })
             .and_then(|()| {
@@ -156,4 +157,13 @@ fn inputs_options(inputs: &CStr) -> CString {
 
 pub(crate) fn last_errno() -> Errno {
     Errno::from_io_error(&io::Error::last_os_error()).expect("a failed system call sets errno")
+}
+
+/// Makes this process lead a new process group, or a new session that `terminal` controls.
+pub(crate) fn lead_group(terminal: Option<&OwnedFd>) -> Result<(), Errno> {
+    let Some(terminal) = terminal else {
+        return setpgid(None, None);
+    };
+    setsid()?;
+    ioctl_tiocsctty(terminal)
 }

@@ -34,7 +34,8 @@ pub(crate) fn open_output(
 ) -> Result<OwnedFd, Errno> {
     let own_umask =
         rustix::process::umask(Mode::from_raw_mode(start.umask.unwrap_or(UMASK_DEFAULT)));
-    let opened = sandbox.open_stream(
+    let opened = open_creating(
+        sandbox,
         as_path(path),
         OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND,
     );
@@ -58,6 +59,38 @@ pub(crate) fn open_output(
         Ok(file)
     } else {
         Err(Errno::NOTSUP)
+    }
+}
+
+/// Opens a file, and creates the directories above it that are missing, as Slurm does.
+fn open_creating(sandbox: &Sandbox, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
+    match (sandbox.open_stream(path, flags), path.parent()) {
+        (Err(Errno::NOENT), Some(directory)) => {
+            create_directory(sandbox, directory)?;
+            sandbox.open_stream(path, flags)
+        }
+        (opened, _) => opened,
+    }
+}
+
+fn create_directory(sandbox: &Sandbox, path: &Path) -> Result<(), Errno> {
+    let (parent, name) = path.parent().zip(path.file_name()).ok_or(Errno::NOENT)?;
+    let parent = open_creating_directory(sandbox, parent)?;
+    match rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o777)) {
+        // Another chunk may have been faster.
+        Err(Errno::EXIST) => Ok(()),
+        created => created,
+    }
+}
+
+fn open_creating_directory(sandbox: &Sandbox, path: &Path) -> Result<OwnedFd, Errno> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY;
+    match sandbox.open_stream(path, flags) {
+        Err(Errno::NOENT) => {
+            create_directory(sandbox, path)?;
+            sandbox.open_stream(path, flags)
+        }
+        opened => opened,
     }
 }
 

@@ -23,6 +23,7 @@ mod clock;
 mod container;
 mod copier;
 mod credentials;
+pub mod descriptors;
 pub mod directory_state;
 mod foreign;
 mod freezer;
@@ -68,8 +69,8 @@ pub use path::{SLOT, SLOT_DIRECTORIES, VIEW};
 pub use placeholder::{PLACEHOLDER_MODE, PlaceholderOrder, TRAPS, TRAPS_LINK, UsedPlaceholder};
 pub use process_tree::{Ancestry, is_ending, origin_of};
 pub use protocol::{
-    ENGINE_AWAY, NulByte, ShownDirectory, SlotCommand, SlotReport, SlotSettings, StartError,
-    StartProgram, c_path, c_string,
+    Connected, ENGINE_AWAY, NulByte, ShownDirectory, SlotCommand, SlotReport, SlotSettings,
+    StartError, StartProgram, c_path, c_string,
 };
 pub use sandbox::USER_FILES;
 pub use setup::{UnsupportedKernel, check_kernel};

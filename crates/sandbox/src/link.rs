@@ -24,6 +24,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use wire::SandboxLevel;
 
 use crate::clock::now;
+use crate::descriptors;
 use crate::group::{Group, Memory};
 use crate::outcome::RunEnd;
 use crate::pack::PackOrder;
@@ -70,7 +71,8 @@ impl SlotEvent {
         match report {
             SlotReport::Ready
             | SlotReport::Started { .. }
-            | SlotReport::Joined { .. }
+            | SlotReport::Left { .. }
+            | SlotReport::Opened { .. }
             | SlotReport::Interrupted { .. }
             | SlotReport::Missed { .. }
             | SlotReport::Signaled => false,
@@ -91,6 +93,8 @@ pub struct SlotLink {
     incoming: Vec<u8>,
     outgoing: Vec<u8>,
     reports: VecDeque<SlotReport>,
+    /// The descriptors of `Opened` reports that have not been taken.
+    files: VecDeque<OwnedFd>,
     /// Runs sent to the slot process whose end was not reported; at most RUNS_MAX.
     unfinished: BTreeSet<u64>,
     state: LinkState,
@@ -145,6 +149,7 @@ impl SlotLink {
             incoming: Vec::new(),
             outgoing: Vec::new(),
             reports: VecDeque::new(),
+            files: VecDeque::new(),
             unfinished: BTreeSet::new(),
             state: LinkState::Open,
             level: settings.level,
@@ -211,10 +216,16 @@ impl SlotLink {
         Ok(())
     }
 
-    /// Starts a session command alongside a run's program. `Joined` reports its start and end,
-    /// unless the slot process dies.
+    /// Starts a session command alongside a run's program. `Left` reports its end, unless the slot
+    /// process dies.
     pub fn join(&mut self, session: u64, start: StartProgram) -> Result<(), TooLong> {
         self.send(&SlotCommand::Join { session, start })
+    }
+
+    /// Returns the descriptors of the oldest `Opened` report whose descriptors were not taken.
+    pub fn take_files(&mut self, count: u32) -> Vec<OwnedFd> {
+        let count = self.files.len().min(count as usize);
+        self.files.drain(..count).collect()
     }
 
     /// Starts the packer. `Packed` reports its end, unless the slot process dies.
@@ -300,7 +311,8 @@ impl SlotLink {
                     return self.try_recv();
                 }
                 SlotReport::Started { .. }
-                | SlotReport::Joined { .. }
+                | SlotReport::Left { .. }
+                | SlotReport::Opened { .. }
                 | SlotReport::Packed { .. }
                 | SlotReport::PackSent { .. }
                 | SlotReport::Interrupted { .. }
@@ -414,7 +426,7 @@ impl SlotLink {
     fn read(&mut self) {
         let mut bytes = [0; READ_SIZE];
         while self.state == LinkState::Open && self.reports.is_empty() {
-            match self.socket.read(&mut bytes) {
+            match descriptors::receive(&self.socket, &mut bytes, &mut self.files) {
                 Ok(0) => self.state = LinkState::Closed,
                 Ok(length) => self.take(&bytes[..length]),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,

@@ -10,6 +10,7 @@
 //! meanwhile. If its run is to end while storage is away, the worker fails that read
 //! (`worker/src/mount/waiting.rs`), as it does for running programs.
 
+mod connected;
 mod copying;
 mod end;
 mod packing;
@@ -33,6 +34,8 @@ use rustix::thread::{CpuSet, sched_getaffinity};
 
 use wire::SandboxLevel;
 
+pub use connected::set_terminal_size;
+
 use crate::clock::now;
 use crate::copier::Copier;
 use crate::grace::{self, Grace};
@@ -48,7 +51,6 @@ use crate::protocol::{
 };
 use crate::sandbox::{Entered, Sandbox};
 use crate::setup::{READ_SIZE, Terminations, all_signals_but, prepare, receive_settings, wait_for};
-use crate::spawn::Launcher;
 use crate::streams::Streams;
 
 /// How long a `Started` report is delayed. If the run ends in that time, both reports are sent
@@ -175,6 +177,7 @@ struct RunningProgram {
     memory_max: Option<u64>,
     is_out_of_memory: bool,
     sweeper: Vec<CString>,
+    has_terminal: bool,
     /// How the main process ended.
     end: Option<RunEnd>,
     /// Set once the processes of the run have received SIGTERM.
@@ -203,6 +206,7 @@ impl RunningProgram {
             memory_max: None,
             is_out_of_memory: false,
             sweeper: Vec::new(),
+            has_terminal: false,
             end: None,
             grace: None,
             copying: None,
@@ -219,9 +223,6 @@ impl RunningProgram {
 
 struct SlotProcess {
     link: UnixStream,
-    launcher: Launcher,
-    /// Starts session commands that have a terminal.
-    joiner: Launcher,
     null: OwnedFd,
     /// `None` if memory is not limited here.
     memory: Option<Memory>,
@@ -277,10 +278,6 @@ impl SlotProcess {
     ) -> io::Result<SlotProcess> {
         Ok(SlotProcess {
             link,
-            launcher: Launcher {
-                has_terminal: false,
-            },
-            joiner: Launcher { has_terminal: true },
             null: rustix::fs::open(
                 c"/dev/null",
                 OFlags::RDONLY | OFlags::CLOEXEC,
@@ -493,7 +490,12 @@ impl SlotProcess {
                         self.error_file.note(&notice);
                     }
                     let grace = Grace::begin(&self.processes_of_run());
-                    self.running.as_mut().expect("checked above").grace = Some(grace);
+                    let running = self.running.as_mut().expect("checked above");
+                    running.grace = Some(grace);
+                    // An interactive shell ignores SIGTERM.
+                    if running.has_terminal && running.end.is_none() {
+                        signal_child(running.main, Signal::HUP);
+                    }
                     if !self.has_program() {
                         self.kill_all();
                     }
@@ -645,7 +647,8 @@ impl SlotProcess {
             | SlotReport::Missed { .. } => (),
             SlotReport::Exited { .. }
             | SlotReport::Failed { .. }
-            | SlotReport::Joined { .. }
+            | SlotReport::Left { .. }
+            | SlotReport::Opened { .. }
             | SlotReport::Packed { .. }
             | SlotReport::PackSent { .. }
             | SlotReport::Signaled => self.is_urgent = true,

@@ -7,6 +7,7 @@ use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use wire::stream::TerminalSize;
 use wire::{Record, SandboxLevel, bytes_text, choice_record};
 
 use crate::c_text::CText;
@@ -79,7 +80,6 @@ pub struct StartProgram {
     #[bilrost(tag(5), encoding(CText))]
     pub directory: CString,
     /// The path of standard input in `stdin_files`; without those, the program reads `/dev/null`.
-    /// For a session, its pipe or terminal.
     #[bilrost(tag(6), encoding(CText))]
     pub stdin: CString,
     /// The spool file for standard output.
@@ -179,6 +179,36 @@ pub struct StartProgram {
     /// Set if the job's view is copied.
     #[bilrost(35)]
     pub placeholders: Option<PlaceholderOrder>,
+    #[bilrost(37)]
+    pub connected: Connected,
+}
+
+/// The standard streams of a program that lead to the worker. It gets their other ends with the
+/// report `Opened`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, bilrost::Oneof, bilrost::Message)]
+pub enum Connected {
+    #[default]
+    #[bilrost(empty)]
+    Nothing,
+    /// Standard input is a pipe. For a session, standard output and error are pipes too.
+    #[bilrost(tag(1), message)]
+    Pipes,
+    /// All three are a terminal of this size.
+    #[bilrost(2)]
+    Terminal(TerminalSize),
+    /// Standard input is a Unix socket. In a container, so is standard output, because a Docker
+    /// Engine copies each stream in one direction.
+    ///
+    /// The program first receives one byte. If its sandbox has an overlay, that byte carries two
+    /// read-only directories with the layout of `/zg`: the files that were changed, and the inputs.
+    #[bilrost(tag(3), message)]
+    Socket,
+}
+
+impl StartProgram {
+    pub fn has_terminal(&self) -> bool {
+        matches!(self.connected, Connected::Terminal(_))
+    }
 }
 
 /// A directory or file that programs see at an absolute path.
@@ -213,9 +243,8 @@ pub enum SlotCommand {
     /// Send SIGKILL to all processes of a run until none is left. A waiting run is dropped.
     #[bilrost(tag(4), message)]
     Kill { run: u64 },
-    /// Start a session command alongside the program of `start.run`. It reads `start.stdin` and
-    /// writes to `start.stdout` and `start.stderr`, or uses `stdin` as its terminal if these are
-    /// empty. It ends with the run at the latest.
+    /// Start a session command alongside the program of `start.run`. It ends with the run at the
+    /// latest.
     #[bilrost(tag(5), message)]
     Join { session: u64, start: StartProgram },
     /// Kill a session command and its process group.
@@ -266,13 +295,13 @@ pub enum SlotReport {
     },
     #[bilrost(tag(4), message)]
     Failed { run: u64, error: StartError },
-    /// A session command of this run has started, or ended with this exit code.
+    /// A session command of this run has ended, or could not be started.
     #[bilrost(tag(5), message)]
-    Joined {
+    Left {
         run: u64,
         session: u64,
         #[bilrost(encoding(varint))]
-        exit_code: Option<u8>,
+        exit_code: u8,
     },
     /// The packer has ended. `is_interrupted` means that it could not start or was killed, which is
     /// no fault of the run.
@@ -298,6 +327,14 @@ pub enum SlotReport {
         #[bilrost(encoding(plainbytes))]
         pack: Vec<u8>,
         is_reset: bool,
+    },
+    /// The program of a run, or a session command, is about to start. `count` descriptors come with
+    /// this report: the other ends of its `Connected` streams, standard input first.
+    #[bilrost(tag(11), message)]
+    Opened {
+        run: u64,
+        session: Option<u64>,
+        count: u32,
     },
 }
 
@@ -396,7 +433,7 @@ impl SlotCommand {
     }
 }
 
-choice_record!(SlotReport, 1 - 10);
+choice_record!(SlotReport, 1 - 11);
 
 impl SlotReport {
     /// Appends this report's frame.
@@ -428,6 +465,7 @@ mod tests {
     fn a_start() -> StartProgram {
         StartProgram {
             run: 7,
+            connected: Connected::Pipes,
             denied_devices: vec![string(b"/dev/nvidia1")],
             program: string(b"/bin/echo"),
             stdin_files: Some(string(b"/w/files")),
@@ -576,7 +614,7 @@ mod tests {
             SlotReport::Started { run: 1, pid: 99 },
             SlotReport::Failed { run: 6, error },
         ];
-        let joined = [None, Some(2)].map(|exit_code| SlotReport::Joined {
+        let joined = [0, 2].map(|exit_code| SlotReport::Left {
             run: 6,
             session: 9,
             exit_code,

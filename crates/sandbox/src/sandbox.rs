@@ -245,6 +245,26 @@ impl Sandbox {
         Ok(rustix::fs::open(&*path, flags, Mode::RUSR | Mode::WUSR)?.into())
     }
 
+    /// Opens the upper and the lower directory of a run's overlay. Returns nothing if the run has no
+    /// overlay that this process has mounted.
+    pub(crate) fn open_layers(&self, start: &StartProgram) -> io::Result<Vec<OwnedFd>> {
+        let has_overlay = start.copy.is_none() && !start.is_runtime;
+        let Some(inputs) = start.inputs.as_ref().filter(|_| has_overlay) else {
+            return Ok(Vec::new());
+        };
+
+        let upper = c_path(&self.slot.join("zg"));
+        let mut layers = Vec::new();
+        for path in [&upper, inputs] {
+            let mut directory = InputDirectory::open(&self.host_path(path))?;
+            if self.confines() {
+                directory = directory.detach()?;
+            }
+            layers.push(directory.open_below(c".", OFlags::PATH | OFlags::DIRECTORY)?);
+        }
+        Ok(layers)
+    }
+
     /// Opens the files that the packer starts with.
     pub(crate) fn open_for_packer(&self, order: &PackOrder) -> io::Result<PackFiles> {
         let container = match order.directory {

@@ -18,10 +18,10 @@ use std::ptr;
 use libc::{c_char, c_int, c_void, pid_t};
 use rustix::fs::{Access, CWD, FileType, Mode, OFlags, ResolveFlags, access, fstat, openat2};
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
-use rustix::process::{Pid, WaitOptions, fchdir, setpgid, setsid, waitpid};
+use rustix::process::{Pid, WaitOptions, fchdir, waitpid};
 use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
 
-use crate::container::{ContainerLaunch, LaunchStep, last_errno};
+use crate::container::{ContainerLaunch, LaunchStep, last_errno, lead_group};
 use crate::link::{WORKER_EXECUTABLE, WORKER_NAME};
 use crate::protocol::{StartError, StartProgram};
 use crate::sandbox::{Sandbox, drop_capabilities};
@@ -52,123 +52,115 @@ pub(crate) fn not_startable(what: &str, path: &CStr, errno: Errno) -> StartError
     }
 }
 
-/// Starts programs in a new process group or session, and with no blocked signals. All signals
+/// Starts the program with these standard streams, and returns its process id. It leads a new
+/// process group, or a new session if the streams are a terminal. No signal is blocked, and all
 /// already have their default actions in the slot process.
-pub(crate) struct Launcher {
-    /// True if each program leads a new session, controlled by the terminal on its standard
-    /// streams.
-    pub(crate) has_terminal: bool,
-}
+pub(crate) fn launch(
+    start: &StartProgram,
+    files: &[OwnedFd; 3],
+    sandbox: &Sandbox,
+) -> Result<pid_t, StartError> {
+    let program = find_program(start)?;
+    let arguments = pointers(start.arguments.iter().map(CString::as_c_str));
+    let variables = pointers(start.variables.iter().map(CString::as_c_str));
 
-impl Launcher {
-    /// Starts the program with these standard streams, and returns its process id.
-    pub(crate) fn launch(
-        &self,
-        start: &StartProgram,
-        files: &[OwnedFd; 3],
-        sandbox: &Sandbox,
-    ) -> Result<pid_t, StartError> {
-        let program = find_program(start)?;
-        let arguments = pointers(start.arguments.iter().map(CString::as_c_str));
-        let variables = pointers(start.variables.iter().map(CString::as_c_str));
-
-        if let Some(container) = &start.container {
-            let launch = ContainerLaunch {
-                program: &program,
-                arguments: &arguments,
-                variables: &variables,
-                files,
-                directory: container,
-                inputs: start.inputs.as_deref().filter(|_| start.copy.is_none()),
-            };
-            return launch.start().map_err(|(step, errno)| match step {
-                LaunchStep::Isolate => {
-                    not_startable("cannot create a mount namespace for", &start.program, errno)
-                }
-                LaunchStep::Mount => not_startable("cannot mount an overlay in", container, errno),
-                LaunchStep::Execute => not_startable("cannot run", &start.program, errno),
-            });
-        }
-
-        let directory = open_plain(CWD, &start.directory, OFlags::DIRECTORY)
-            .map_err(|errno| not_startable("cannot enter", &start.directory, errno))?;
-        // The worker's own executable is started through such a link, and is safe to expose.
-        let is_own = program.to_bytes() == WORKER_EXECUTABLE.as_bytes();
-        if !is_own && let Err(Errno::LOOP) = open_plain(&directory, &program, OFlags::empty()) {
-            return Err(not_startable("cannot run", &start.program, Errno::LOOP));
-        }
-
-        let wall = sandbox.wall.as_ref().map(|wall| wall.around(files));
-        let wall = wall.transpose().map_err(|error| StartError {
-            exit_code: EXIT_CODE_NOT_STARTABLE,
-            errno: 0,
-            message: format!("cannot confine the program: {error}"),
-        })?;
-
-        let spawn = |program, arguments: &[*const c_char]| {
-            let has_terminal = self.has_terminal;
-            let directory = &directory;
-            let umask = start.umask;
-            NewProcess {
-                program,
-                arguments,
-                variables: &variables,
-                files,
-                directory,
-                has_terminal,
-                umask,
-                is_confined: sandbox.confines(),
-                wall: wall.as_ref(),
-                errno: None,
-            }
-            .spawn()
+    if let Some(container) = &start.container {
+        let launch = ContainerLaunch {
+            program: &program,
+            arguments: &arguments,
+            variables: &variables,
+            files,
+            has_terminal: start.has_terminal(),
+            directory: container,
+            inputs: start.inputs.as_deref().filter(|_| start.copy.is_none()),
         };
-
-        let started = match spawn(&program, &arguments) {
-            Err(Errno::NOEXEC) => {
-                let rest = start.arguments.iter().skip(1).map(CString::as_c_str);
-                let arguments = pointers([SHELL, &program].into_iter().chain(rest));
-                spawn(SHELL, &arguments)
+        return launch.start().map_err(|(step, errno)| match step {
+            LaunchStep::Isolate => {
+                not_startable("cannot create a mount namespace for", &start.program, errno)
             }
-            outcome => outcome,
-        };
-        started.map_err(|errno| explain(start, errno))
+            LaunchStep::Mount => not_startable("cannot mount an overlay in", container, errno),
+            LaunchStep::Execute => not_startable("cannot run", &start.program, errno),
+        });
     }
 
-    /// Starts `arguments[0]` with no environment and no standard streams except standard error.
-    /// `WORKER_NAME` stands for the worker's own executable.
-    pub(crate) fn launch_plain(&self, arguments: &[CString]) -> Result<pid_t, Errno> {
-        let null = || rustix::fs::open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty());
-        let files = [null()?, null()?, fcntl_dupfd_cloexec(io::stderr(), 0)?];
-        // This descriptor must stay open until the program has started.
-        let directory = open_plain(CWD, c"/", OFlags::DIRECTORY)?;
+    let directory = open_plain(CWD, &start.directory, OFlags::DIRECTORY)
+        .map_err(|errno| not_startable("cannot enter", &start.directory, errno))?;
+    // The worker's own executable is started through such a link, and is safe to expose.
+    let is_own = program.to_bytes() == WORKER_EXECUTABLE.as_bytes();
+    if !is_own && let Err(Errno::LOOP) = open_plain(&directory, &program, OFlags::empty()) {
+        return Err(not_startable("cannot run", &start.program, Errno::LOOP));
+    }
 
-        let arguments_list = pointers(arguments.iter().map(CString::as_c_str));
-        let own = CString::new(WORKER_EXECUTABLE).expect("it has no NUL");
-        let program = if arguments[0].to_bytes() == WORKER_NAME.as_bytes() {
-            &own
-        } else {
-            &arguments[0]
-        };
+    let wall = sandbox.wall.as_ref().map(|wall| wall.around(files));
+    let wall = wall.transpose().map_err(|error| StartError {
+        exit_code: EXIT_CODE_NOT_STARTABLE,
+        errno: 0,
+        message: format!("cannot confine the program: {error}"),
+    })?;
 
-        let arguments = &arguments_list[..];
-        let variables = &[ptr::null()][..];
-        let files = &files;
+    let spawn = |program, arguments: &[*const c_char]| {
+        let has_terminal = start.has_terminal();
         let directory = &directory;
+        let umask = start.umask;
         NewProcess {
             program,
             arguments,
-            variables,
+            variables: &variables,
             files,
             directory,
-            has_terminal: false,
-            umask: None,
-            is_confined: false,
-            wall: None,
+            has_terminal,
+            umask,
+            is_confined: sandbox.confines(),
+            wall: wall.as_ref(),
             errno: None,
         }
         .spawn()
+    };
+
+    let started = match spawn(&program, &arguments) {
+        Err(Errno::NOEXEC) => {
+            let rest = start.arguments.iter().skip(1).map(CString::as_c_str);
+            let arguments = pointers([SHELL, &program].into_iter().chain(rest));
+            spawn(SHELL, &arguments)
+        }
+        outcome => outcome,
+    };
+    started.map_err(|errno| explain(start, errno))
+}
+
+/// Starts `arguments[0]` with no environment and no standard streams except standard error.
+/// `WORKER_NAME` stands for the worker's own executable.
+pub(crate) fn launch_plain(arguments: &[CString]) -> Result<pid_t, Errno> {
+    let null = || rustix::fs::open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty());
+    let files = [null()?, null()?, fcntl_dupfd_cloexec(io::stderr(), 0)?];
+    // This descriptor must stay open until the program has started.
+    let directory = open_plain(CWD, c"/", OFlags::DIRECTORY)?;
+
+    let arguments_list = pointers(arguments.iter().map(CString::as_c_str));
+    let own = CString::new(WORKER_EXECUTABLE).expect("it has no NUL");
+    let program = if arguments[0].to_bytes() == WORKER_NAME.as_bytes() {
+        &own
+    } else {
+        &arguments[0]
+    };
+
+    let arguments = &arguments_list[..];
+    let variables = &[ptr::null()][..];
+    let files = &files;
+    let directory = &directory;
+    NewProcess {
+        program,
+        arguments,
+        variables,
+        files,
+        directory,
+        has_terminal: false,
+        umask: None,
+        is_confined: false,
+        wall: None,
+        errno: None,
     }
+    .spawn()
 }
 
 /// Everything that a new process needs until it executes its program.
@@ -224,24 +216,11 @@ impl NewProcess<'_> {
 
     /// Runs in the new process. Returns only if it fails.
     fn become_program(&self) -> Result<Infallible, Errno> {
-        if self.has_terminal {
-            setsid().map(drop)
-        } else {
-            setpgid(None, None)
-        }?;
-
         let [input, output, error] = self.files;
+        lead_group(self.has_terminal.then_some(input))?;
         dup2_stdin(input)?;
         dup2_stdout(output)?;
         dup2_stderr(error)?;
-        if self.has_terminal {
-            // A terminal controls the new session as soon as its leader opens it.
-            dup2_stdin(rustix::fs::open(
-                c"/proc/self/fd/1",
-                OFlags::RDWR,
-                Mode::empty(),
-            )?)?;
-        }
 
         fchdir(self.directory)?;
         if let Some(umask) = self.umask {

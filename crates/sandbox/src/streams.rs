@@ -153,6 +153,16 @@ impl Streams {
         self.add_pipe(None, Some(file), user)
     }
 
+    /// Copies the output of the terminal with this master to the file at `path`.
+    pub(crate) fn add_terminal(&mut self, master: OwnedFd, path: CString) -> io::Result<()> {
+        self.add(Pipe {
+            reader: master,
+            path: Some(path),
+            file: None,
+            user: None,
+        })
+    }
+
     fn add_pipe(
         &mut self,
         path: Option<CString>,
@@ -160,15 +170,20 @@ impl Streams {
         user: Option<Credentials>,
     ) -> io::Result<OwnedFd> {
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC)?;
-        ioctl_fionbio(&reader, true)?;
-        let streams = self.current.as_mut().expect("a run has begun");
-        streams.pipes.push(Pipe {
+        self.add(Pipe {
             reader,
             path,
             file,
             user,
-        });
+        })?;
         Ok(writer)
+    }
+
+    fn add(&mut self, pipe: Pipe) -> io::Result<()> {
+        ioctl_fionbio(&pipe.reader, true)?;
+        let streams = self.current.as_mut().expect("a run has begun");
+        streams.pipes.push(pipe);
+        Ok(())
     }
 
     /// Hands the pipes to the thread. Called if the run has not ended shortly after its start.
@@ -219,7 +234,10 @@ impl Streams {
     /// must have ended.
     pub(crate) fn end(&mut self) -> Option<Overflow> {
         let mut streams = self.current.take().or_else(|| lock(&self.watched).take())?;
-        streams.store(&mut self.buffer);
+        // A terminal holds a little more than one round of its short reads.
+        if streams.store(&mut self.buffer) {
+            streams.store(&mut self.buffer);
+        }
         let used = streams.pipes.into_iter().filter(|pipe| pipe.file.is_some());
         self.used.extend(used.filter_map(|pipe| pipe.path));
         streams.overflow

@@ -41,7 +41,17 @@ const PARTITION: &str = "main";
 const QOS: &str = "normal";
 
 /// Submits a job, prints its output and returns its exit code, as `zg run` does.
-pub type RunJob = fn(&terminal::context::Context, client::JobRequest) -> CommandResult;
+pub type RunJob = fn(&terminal::context::Context, client::JobRequest, TaskInput) -> CommandResult;
+
+/// What the program of such a job gets as its standard input, unless the request names a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum TaskInput {
+    Nothing,
+    /// That of this process.
+    Inherited,
+    /// A terminal, if this process has one.
+    Terminal,
+}
 
 /// What Slurm's commands get from `zg`.
 struct Context {
@@ -83,7 +93,7 @@ const COMMANDS: [(&str, Command, HelpText); 9] = [
 ];
 
 const NO_SALLOC: &str = "salloc is not supported";
-const INSTEAD_OF_SALLOC: &str = "For a shell on a node, submit a job (sbatch --wrap 'sleep 1h') and enter it: zg job shell last";
+const INSTEAD_OF_SALLOC: &str = "For a shell on a node: srun --pty bash";
 
 fn salloc(_: &Context, _: Vec<OsString>) -> CommandResult {
     Err(Failure::usage(NO_SALLOC).hint(INSTEAD_OF_SALLOC))

@@ -148,7 +148,7 @@ pub const OPTIONS: &[SlurmOption] = &[
     option("nodefile", 'F', Value, Refused("use --nodelist")),
     option("priority", ' ', Value, Refused("use --nice")),
     option("propagate", ' ', Maybe, Refused("set the limits with ulimit in the script")),
-    option("pty", ' ', Nothing, Refused("use zg job shell")),
+    option("pty", ' ', Nothing, Met),
     option("reservation", ' ', Value, Refused("see zg ledger reservation")),
     option("uid", ' ', Value, Refused("submit as that user")),
 ];

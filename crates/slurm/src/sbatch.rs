@@ -62,6 +62,9 @@ struct Script {
 pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let script = read_script(&parse(PROGRAM, words.clone())?)?;
     let matches = all_options(context, &script, words)?;
+    if matches.get_flag("pty") {
+        return Err(Failure::usage("--pty is an option of srun"));
+    }
     note_hints(PROGRAM, &matches);
 
     let name = script

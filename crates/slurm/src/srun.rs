@@ -1,8 +1,6 @@
 //! `srun`: inside a job, runs a step; outside, submits a job of one step and prints its output.
 
 use std::ffi::OsString;
-use std::io::IsTerminal;
-use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
 use clap::ArgMatches;
@@ -13,7 +11,7 @@ use wire::SignalTarget;
 
 use crate::options::{is_given, note_hints, parse, text};
 use crate::request::{DefaultStreams, project, request, tasks};
-use crate::{Context, own_path, step, task};
+use crate::{Context, TaskInput, own_path, step, task};
 
 /// Options that only `sbatch` has.
 const OF_SBATCH: [&str; 4] = ["array", "parsable", "test-only", "wrap"];
@@ -49,6 +47,10 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         .iter()
         .all(|name| std::env::var_os(name).is_some())
     {
+        if matches.get_flag("pty") {
+            return Err(Failure::usage("--pty cannot be used inside a job")
+                .hint("For a terminal in a running job: zg job shell JOB"));
+        }
         return step::run(&matches, &command);
     }
     submit_step(context, &matches, command)
@@ -68,7 +70,8 @@ fn submit_step(
     let mut request = request(matches, &name, &DefaultStreams::Kept)?;
 
     // One plain task needs no `srun` on the worker.
-    if tasks(matches)?.unwrap_or(1) == 1 && !matches.get_flag("label") && !step::is_mpi(matches) {
+    let is_plain = !matches.get_flag("label") && !step::is_mpi(matches);
+    if tasks(matches)?.unwrap_or(1) == 1 && is_plain {
         command[0] = task::program(
             &command[0],
             Path::new(text(matches, "chdir").unwrap_or(".")),
@@ -85,6 +88,11 @@ fn submit_step(
                 ..signal
             })
         });
+    } else if matches.get_flag("pty") {
+        return Err(
+            Failure::usage("--pty needs a single task, without --label and --mpi")
+                .hint("For a shell with several CPUs: srun --pty -c N bash"),
+        );
     } else {
         let mut inner = vec![
             own_path()
@@ -105,18 +113,13 @@ fn submit_step(
     }
 
     request.command = command.into_iter().map(Into::into).collect();
-    if text(matches, "input").is_none_or(|input| ["all", "0"].contains(&input)) && has_input() {
-        request.stdin = Some("-".into());
-    }
+    let input = match text(matches, "input") {
+        _ if matches.get_flag("pty") => TaskInput::Terminal,
+        None | Some("all" | "0") => TaskInput::Inherited,
+        Some(_) => TaskInput::Nothing,
+    };
     if text(matches, "account").is_some() {
         request.project = project(&mut context.connect()?, matches)?;
     }
-    (context.run_job)(&context.zg, request)
-}
-
-/// True if standard input is a pipe or a file.
-fn has_input() -> bool {
-    let kind = std::fs::metadata("/dev/stdin").map(|found| found.file_type());
-    !std::io::stdin().is_terminal()
-        && kind.is_ok_and(|kind| kind.is_file() || kind.is_fifo() || kind.is_socket())
+    (context.run_job)(&context.zg, request, input)
 }

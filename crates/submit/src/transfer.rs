@@ -15,7 +15,8 @@ use client::request::{
 };
 use client::selected::parts_of;
 use client::{
-    Connection, JobDraft, JobRequest, OutputCursor, ReadOutcome, Submitted, stage_reader,
+    Connection, FollowedOutput, JobDraft, JobRequest, OutputCursor, ReadOutcome, Streams,
+    Submitted, stage_reader,
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -264,9 +265,14 @@ impl Transfers {
             text: Vec::new(),
         };
         let mut cursor = OutputCursor::new(job, 0, OutputStream::Error, 0);
+        let streams = Streams::new(connection.cluster());
         let chunk = loop {
-            match connection.read_output(&mut cursor, true, &mut errors)? {
-                ReadOutcome::Ended(chunk) => break chunk,
+            let output = FollowedOutput {
+                cursor: &mut cursor,
+                to: &mut errors,
+            };
+            match connection.follow_output(&streams, &mut [output])? {
+                (ReadOutcome::Ended(chunk), _) => break chunk,
                 _ => cursor.restart(),
             }
         };

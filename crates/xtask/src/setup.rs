@@ -39,6 +39,9 @@ const FOR_CLUSTERS: &[&str] = &[
     "sudo",
     // Lists the processes that a job has left.
     "procps",
+    // A terminal, and an editor to run in it.
+    "tmux",
+    "vim",
     // For the cases of `srun --mpi`.
     "openmpi-bin",
     "libopenmpi-dev",

@@ -9,7 +9,8 @@ use client::request::{COMMON, TABLE};
 #[rustfmt::skip]
 const GROUPS: [(&str, &[&str]); 4] = [
     ("Daily commands", &[
-        "run", "submit", "list", "logs", "wait", "get", "table", "cancel", "explain", "ui", "allow",
+        "run", "submit", "list", "logs", "wait", "get", "table", "cancel", "explain", "shell",
+        "ui", "allow",
     ]),
     ("Commands for jobs and data", &[
         "job", "chunk", "file", "secret", "task", "service", "slurm",

@@ -9,7 +9,7 @@ mod ui;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, ColorChoice, CommandFactory, FromArgMatches, Parser};
+use clap::{Arg, ArgAction, Args, ColorChoice, CommandFactory, FromArgMatches, Parser};
 use client::report::Failure;
 use terminal::context::Context;
 use terminal::output::{Output, has_print_failed, print_failure};
@@ -22,7 +22,9 @@ use commands::run::run_request;
 #[command(
     name = "zg",
     version,
-    propagate_version = false,
+    // The help has no line to spare for it.
+    disable_version_flag = true,
+    arg = Arg::new("version").short('V').long("version").action(ArgAction::Version).hide(true),
     arg_required_else_help = true
 )]
 struct Cli {
@@ -59,7 +61,7 @@ fn main() -> ExitCode {
     // SAFETY: no other thread runs yet, and the default action needs no handler.
     unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
     if let Some(code) = slurm::main(run_request) {
-        return code;
+        return exit_with(code);
     }
 
     let cli = match parse() {
@@ -76,11 +78,19 @@ fn main() -> ExitCode {
         output,
     };
 
-    match cli.command.execute(&context, command_tree) {
+    let code = match cli.command.execute(&context, command_tree) {
         Ok(0) if has_print_failed() => ExitCode::FAILURE,
         Ok(code) => ExitCode::from(code),
         Err(failure) => print_failure(&failure, context.output.is_json()),
+    };
+    exit_with(code)
+}
+
+fn exit_with(code: ExitCode) -> ExitCode {
+    if code == ExitCode::from(128 + libc::SIGINT as u8) {
+        node::signal::end_if_interrupted();
     }
+    code
 }
 
 fn command_tree() -> clap::Command {

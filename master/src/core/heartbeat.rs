@@ -32,6 +32,7 @@ impl Core {
             self.settle_rivals(node, from, turn);
             self.note_progress(node, &running);
             self.stop_uncovered(node, from, &running, turn);
+            self.unpark_streams(&running, turn);
         }
         self.answer_heartbeat(from, Kind::WorkerStatus, node, boot, turn);
         let is_alive = |node| {

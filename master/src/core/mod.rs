@@ -48,6 +48,7 @@ mod shares;
 mod snapshots;
 pub mod state;
 mod state_hash;
+mod streams;
 mod succession;
 mod switch;
 mod task;
@@ -89,6 +90,7 @@ use retention::RetentionClock;
 use snapshots::Snapshots;
 use state::{AdminEvents, State};
 use state_hash::StateHashes;
+use streams::ParkedRequests;
 use succession::Succession;
 use switch::{Departure, PendingSwitch};
 use watch::{Topic, WatchSource, Watchers};
@@ -144,6 +146,7 @@ pub struct Core {
     backlog: Backlog,
     reads: PendingReads,
     outputs: OutputRelay,
+    parked: ParkedRequests,
     file_sync: FileSync,
     succession: Succession,
     retention: RetentionClock,
@@ -230,6 +233,7 @@ impl Core {
             backlog: Backlog::default(),
             reads: PendingReads::default(),
             outputs: OutputRelay::default(),
+            parked: ParkedRequests::default(),
             file_sync: FileSync::default(),
             succession: Succession::default(),
             retention: RetentionClock::default(),
@@ -485,6 +489,7 @@ impl Core {
                     self.consider_holders(turn);
 
                     self.expire_output_reads(turn);
+                    self.parked.expire(turn);
                     self.expire_backup(turn.now);
                     self.presence.expire_runs(turn.now);
                 }
@@ -555,6 +560,11 @@ impl Core {
             term: self.raft.term(),
         };
         self.watchers.answer_topics(&topics, source, turn);
+        for topic in &topics {
+            if let Topic::Job(job) = topic {
+                self.parked.decline_ended(*job, &self.state, turn);
+            }
+        }
 
         self.report_records(turn);
         self.snapshots

@@ -1,7 +1,6 @@
 //! Forwards requests for the output of running chunks to their workers, and the answers to the
-//! clients. Sessions (commands that users run next to a running chunk) and requests to requeue or
-//! signal a chunk take the same path. So does the question why a job waits, which goes to the
-//! primary load balancer.
+//! clients. Requests to requeue or signal a chunk, or to open a stream to it (`streams.rs`), take
+//! the same path. So does the question why a job waits, which goes to the primary load balancer.
 //!
 //! The leader stores no output. If a request or answer is lost, for example because the leader
 //! changed, the client asks again. The leader's view of the running chunks may be slightly stale,
@@ -13,23 +12,20 @@ use wire::limit::OUTPUT_READ_SIZE_MAX;
 use wire::{ChunkRange, ExplainJob};
 use wire::{
     ChunkRequeued, ChunkSignaled, Duration, ErrorCode, FixedPart, Instant, JobId, Kind, NodeId,
-    OutputRead, OutputStream, PeerId, ReadOutput, RequeueChunk, SessionReply, SessionRequest,
-    SignalChunk,
+    OutputRead, OutputStream, PeerId, ReadOutput, RequeueChunk, SignalChunk,
 };
 
 use super::event::{ErrorReply, Turn};
 use super::presence::Presence;
 use super::shares::{Owner, Shares};
 use super::state::access::may_see;
-use super::state::{Caller, State};
+use super::state::{AcceptedJob, Caller, State};
 
 /// Maximum number of requests that wait for a worker. If all answers arrive at once, they take 16
 /// MiB.
 const READS_MAX: usize = 256;
-/// Maximum size of a request's body, which holds the command and input of a session.
-const BODY_SIZE_MAX: usize = 1 << 20;
 /// How long a worker may take to read a local file. Shorter than the client's timeout.
-const WORKER_TIMEOUT: Duration = Duration::from_millis(800);
+pub(super) const WORKER_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// A request that only the worker of a running chunk can answer.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +33,6 @@ pub(super) enum ChunkRequest {
     Read(ReadOutput),
     Requeue(RequeueChunk),
     Signal(SignalChunk),
-    Session(SessionRequest),
 }
 
 impl ChunkRequest {
@@ -46,7 +41,6 @@ impl ChunkRequest {
             Self::Read(_) => Kind::ReadOutput,
             Self::Requeue(_) => Kind::RequeueChunk,
             Self::Signal(_) => Kind::SignalChunk,
-            Self::Session(_) => Kind::SessionRequest,
         }
     }
 
@@ -55,7 +49,6 @@ impl ChunkRequest {
             Self::Read(fixed) => fixed.request,
             Self::Requeue(fixed) => fixed.request,
             Self::Signal(fixed) => fixed.request,
-            Self::Session(fixed) => fixed.request,
         }
     }
 
@@ -64,7 +57,6 @@ impl ChunkRequest {
             Self::Read(fixed) => fixed.job_uuid,
             Self::Requeue(fixed) => fixed.job_uuid,
             Self::Signal(fixed) => fixed.job_uuid,
-            Self::Session(fixed) => fixed.job_uuid,
         }
     }
 
@@ -73,7 +65,6 @@ impl ChunkRequest {
             Self::Read(fixed) => fixed.chunk,
             Self::Requeue(fixed) => fixed.chunk,
             Self::Signal(fixed) => fixed.chunk,
-            Self::Session(fixed) => fixed.chunk,
         }
     }
 
@@ -82,12 +73,12 @@ impl ChunkRequest {
         match self {
             Self::Requeue(fixed) => fixed.attempt == attempt,
             Self::Signal(fixed) => fixed.attempt == attempt,
-            Self::Read(_) | Self::Session(_) => true,
+            Self::Read(_) => true,
         }
     }
 
     /// The message for the worker, with the leader's number and the running attempt.
-    fn forwarded(self, sender: NodeId, request: u64, attempt: u32, body: &[u8]) -> Vec<u8> {
+    fn forwarded(self, sender: NodeId, request: u64, attempt: u32) -> Vec<u8> {
         match self {
             Self::Read(fixed) => {
                 let length = fixed.length.min(OUTPUT_READ_SIZE_MAX as u32);
@@ -101,12 +92,6 @@ impl ChunkRequest {
             }
             Self::Requeue(fixed) => RequeueChunk { request, ..fixed }.frame(sender, b""),
             Self::Signal(fixed) => SignalChunk { request, ..fixed }.frame(sender, b""),
-            Self::Session(fixed) => SessionRequest {
-                request,
-                attempt,
-                ..fixed
-            }
-            .frame(sender, body),
         }
     }
 
@@ -127,11 +112,6 @@ impl ChunkRequest {
             Self::Signal(_) => ChunkSignaled {
                 request,
                 ..ChunkSignaled::DEFAULT
-            }
-            .frame(sender, b""),
-            Self::Session(_) => SessionReply {
-                request,
-                ..SessionReply::DEFAULT
             }
             .frame(sender, b""),
         }
@@ -159,10 +139,42 @@ pub(super) struct ForwardedRead {
     pub request: u64,
     pub job: JobId,
     pub worker: NodeId,
-    owner: Owner,
+    pub owner: Owner,
     /// The connection to the worker.
-    to: PeerId,
-    deadline: Instant,
+    pub to: PeerId,
+    pub deadline: Instant,
+    /// The body of the answer to the client; `None` = that of the worker's answer.
+    pub body: Option<Vec<u8>>,
+}
+
+/// The job of a request about one of its chunks, if the caller may see it.
+pub(super) fn job_with_chunk(
+    state: &State,
+    by: Caller,
+    id: JobId,
+    chunk: u32,
+) -> Result<&AcceptedJob, ErrorReply> {
+    let job = state
+        .jobs
+        .get(&id)
+        .filter(|job| may_see(by, job))
+        .ok_or_else(|| ErrorReply::unknown_job(id))?;
+    if job.is_hidden {
+        let detail = format!(
+            "job {} is a copy: its output can be read when all copies have ended",
+            job.number
+        );
+        return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
+    }
+
+    if !job.range().contains(chunk) {
+        let detail = format!(
+            "job {} has {} chunks, but no chunk {chunk}",
+            job.number, job.settings.chunk_count
+        );
+        return Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
+    }
+    Ok(job)
 }
 
 impl OutputRelay {
@@ -200,7 +212,6 @@ impl OutputRelay {
         from: PeerId,
         by: Caller,
         request: ChunkRequest,
-        body: &[u8],
         state: &State,
         presence: &Presence,
         turn: &mut Turn<'_>,
@@ -208,35 +219,11 @@ impl OutputRelay {
         let invalid = |detail: String| Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
         let id = request.job();
         let chunk = request.chunk();
-        let job = state
-            .jobs
-            .get(&id)
-            .filter(|job| may_see(by, job))
-            .ok_or_else(|| ErrorReply::unknown_job(id))?;
-        if job.is_hidden {
-            let detail = format!(
-                "job {} is a copy: its output can be read when all copies have ended",
-                job.number
-            );
-            return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
-        }
-
-        if !job.range().contains(chunk) {
-            return invalid(format!(
-                "job {} has {} chunks, but no chunk {chunk}",
-                job.number, job.settings.chunk_count
-            ));
-        }
+        let job = job_with_chunk(state, by, id, chunk)?;
         if matches!(request, ChunkRequest::Requeue(_)) && job.settings.runs_once() {
             return invalid(format!(
                 "job {} has --crash-limit 0, so it cannot be requeued: cancel and resubmit it",
                 job.number
-            ));
-        }
-        if body.len() > BODY_SIZE_MAX {
-            return invalid(format!(
-                "{} bytes of input exceed the limit of {BODY_SIZE_MAX}",
-                body.len()
             ));
         }
         if let ChunkRequest::Read(read) = request
@@ -256,20 +243,19 @@ impl OutputRelay {
             return Ok(());
         };
 
-        let kind = request.kind();
-        let deadline = turn.now + WORKER_TIMEOUT;
         let read = ForwardedRead {
             from,
-            kind,
+            kind: request.kind(),
             request: request.number(),
             job: id,
             worker,
             owner: by.into(),
             to,
-            deadline,
+            deadline: turn.now + WORKER_TIMEOUT,
+            body: None,
         };
         let number = self.keep(read)?;
-        turn.send(to, request.forwarded(turn.node, number, attempt, body));
+        turn.send(to, request.forwarded(turn.node, number, attempt));
         Ok(())
     }
 
@@ -310,13 +296,14 @@ impl OutputRelay {
             owner: by.into(),
             to,
             deadline,
+            body: None,
         })?;
         turn.send(to, ExplainJob { request, ..fixed }.frame(turn.node, b""));
         Ok(())
     }
 
     /// Remembers a request until it is answered, and returns the number under which to forward it.
-    fn keep(&mut self, read: ForwardedRead) -> Result<u64, ErrorReply> {
+    pub(super) fn keep(&mut self, read: ForwardedRead) -> Result<u64, ErrorReply> {
         if !self.shares.has_room(read.owner, 1, READS_MAX) {
             return Err(ErrorReply::new(
                 ErrorCode::Busy,
@@ -330,12 +317,12 @@ impl OutputRelay {
     }
 
     /// Forwards a worker's answer to the client. Ignores answers that are late or were not
-    /// requested. `renumbered` returns the answer with the number of the client's request.
+    /// requested. `renumbered` returns the answer to the client's request.
     pub(super) fn on_answer<M: FixedPart>(
         &mut self,
         from: PeerId,
         number: u64,
-        renumbered: impl FnOnce(u64) -> M,
+        renumbered: impl FnOnce(&ForwardedRead) -> M,
         body: &[u8],
         turn: &mut Turn<'_>,
     ) {
@@ -343,8 +330,9 @@ impl OutputRelay {
             && let Some(read) = self.reads.remove(&number)
         {
             self.shares.give_back(read.owner, 1);
-            let body = &body[..body.len().min(OUTPUT_READ_SIZE_MAX)];
-            turn.send(read.from, renumbered(read.request).frame(turn.node, body));
+            let limited = &body[..body.len().min(OUTPUT_READ_SIZE_MAX)];
+            let body = read.body.as_deref().unwrap_or(limited);
+            turn.send(read.from, renumbered(&read).frame(turn.node, body));
         }
     }
 

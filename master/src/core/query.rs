@@ -201,6 +201,7 @@ impl Core {
                 encoded(ask, self.view_news(by, ask, asker.now, asker.wall)?)
             }
             AnyQuestion::ListAsking(list) => encoded(list, self.asking_jobs(by, *list, asker.now)),
+            AnyQuestion::FindWanted(find) => encoded(find, self.wanted_workers(asker, find)),
             AnyQuestion::ShareReads(share) => encoded(share, self.share_reads(by, share)?),
             AnyQuestion::GetHealth(_) => unreachable!("it is answered at once"),
             AnyQuestion::ReadBackup(read) => encoded(read, self.read_backup(read, asker.now)?),
@@ -391,5 +392,6 @@ fn is_about_runs(question: &AnyQuestion) -> bool {
             | AnyQuestion::ListRunning(_)
             | AnyQuestion::GetStatus(_)
             | AnyQuestion::GetDemand(_)
+            | AnyQuestion::FindWanted(_)
     )
 }

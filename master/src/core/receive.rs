@@ -4,7 +4,7 @@ use wire::JobExplained;
 use wire::WorkerStatus;
 use wire::{
     ChunkRequeued, ChunkSignaled, ClientKey, ErrorCode, JobId, Kind, OutputRead, PeerId, Role,
-    SessionReply, ToMaster,
+    StreamOpened, ToMaster,
 };
 
 use super::Core;
@@ -12,6 +12,7 @@ use super::event::{Action, ErrorReply, Received, Turn};
 use super::output::ChunkRequest;
 use super::reads::PendingRead;
 use super::state::{Caller, access};
+use super::streams::StreamRequest;
 use super::watch::{self, WatchSource};
 
 impl Core {
@@ -116,23 +117,30 @@ impl Core {
                 self.answer_when_confirmed(received, turn);
             }
             ToMaster::Watch(fixed, _) => self.on_watch(from, by, &fixed, turn),
-            ToMaster::ReadOutput(fixed, body) => {
-                self.relay(from, by, ChunkRequest::Read(fixed), body, turn)
+            ToMaster::ReadOutput(fixed, _) => self.relay(from, by, ChunkRequest::Read(fixed), turn),
+            ToMaster::RequeueChunk(fixed, _) => {
+                self.relay(from, by, ChunkRequest::Requeue(fixed), turn)
             }
-            ToMaster::RequeueChunk(fixed, body) => {
-                self.relay(from, by, ChunkRequest::Requeue(fixed), body, turn)
+            ToMaster::SignalChunk(fixed, _) => {
+                self.relay(from, by, ChunkRequest::Signal(fixed), turn)
             }
-            ToMaster::SignalChunk(fixed, body) => {
-                self.relay(from, by, ChunkRequest::Signal(fixed), body, turn)
-            }
-            ToMaster::SessionRequest(fixed, body) => {
-                self.relay(from, by, ChunkRequest::Session(fixed), body, turn)
+            ToMaster::OpenStream(fixed, body) => {
+                let request = StreamRequest {
+                    from,
+                    by,
+                    fixed,
+                    purpose: body.to_vec(),
+                };
+                self.on_open_stream(request, turn);
             }
             ToMaster::OutputRead(fixed, body) => {
                 self.outputs.on_answer(
                     from,
                     fixed.request,
-                    |request| OutputRead { request, ..fixed },
+                    |read| OutputRead {
+                        request: read.request,
+                        ..fixed
+                    },
                     body,
                     turn,
                 );
@@ -141,7 +149,10 @@ impl Core {
                 self.outputs.on_answer(
                     from,
                     fixed.request,
-                    |request| ChunkRequeued { request, ..fixed },
+                    |read| ChunkRequeued {
+                        request: read.request,
+                        ..fixed
+                    },
                     body,
                     turn,
                 );
@@ -150,16 +161,24 @@ impl Core {
                 self.outputs.on_answer(
                     from,
                     fixed.request,
-                    |request| ChunkSignaled { request, ..fixed },
+                    |read| ChunkSignaled {
+                        request: read.request,
+                        ..fixed
+                    },
                     body,
                     turn,
                 );
             }
-            ToMaster::SessionReply(fixed, body) => {
+            ToMaster::StreamOpened(fixed, body) => {
                 self.outputs.on_answer(
                     from,
                     fixed.request,
-                    |request| SessionReply { request, ..fixed },
+                    // A client decides by the worker whether it trusts the stream.
+                    |read| StreamOpened {
+                        request: read.request,
+                        worker_uuid: read.worker,
+                        ..fixed
+                    },
                     body,
                     turn,
                 );
@@ -179,7 +198,10 @@ impl Core {
                 self.outputs.on_answer(
                     from,
                     fixed.request,
-                    |request| JobExplained { request, ..fixed },
+                    |read| JobExplained {
+                        request: read.request,
+                        ..fixed
+                    },
                     body,
                     turn,
                 );
@@ -209,17 +231,10 @@ impl Core {
     }
 
     /// Forwards a request to the worker that runs its chunk.
-    fn relay(
-        &mut self,
-        from: PeerId,
-        by: Caller,
-        request: ChunkRequest,
-        body: &[u8],
-        turn: &mut Turn<'_>,
-    ) {
+    fn relay(&mut self, from: PeerId, by: Caller, request: ChunkRequest, turn: &mut Turn<'_>) {
         if let Err(error) =
             self.outputs
-                .on_request(from, by, request, body, &self.state, &self.presence, turn)
+                .on_request(from, by, request, &self.state, &self.presence, turn)
         {
             turn.refuse(
                 from,

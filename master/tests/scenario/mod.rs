@@ -441,6 +441,20 @@ pub fn describe(to: PeerId, frame: &[u8]) -> String {
                 String::from_utf8_lossy(bytes)
             )
         }
+        Message::OpenStream(fixed, body) => {
+            let order = wire::stream::StreamOrder::from_record(body).expect("an order");
+            format!(
+                "{to}: open #{} chunk {} attempt {} via {}",
+                fixed.request, fixed.chunk, fixed.attempt, order.relay.node
+            )
+        }
+        Message::StreamOpened(fixed, _) => {
+            let over = if fixed.is_over { " over" } else { "" };
+            format!(
+                "{to}: opened #{} attempt {}{over}",
+                fixed.request, fixed.attempt
+            )
+        }
         // Tests that read other answers use `asks`.
         Message::Answer(fixed, body) => match LedgerAnswer::from_record(body) {
             Ok(LedgerAnswer::View { json, .. }) => format!("{to}: shown #{} {json}", fixed.request),

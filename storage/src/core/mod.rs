@@ -1,4 +1,4 @@
-//! The decisions of a storage node: uploads, reads, copies and deletions.
+//! The decisions of a storage node: uploads, reads, copies, deletions, and relaying streams.
 //!
 //! File contents never pass through the core. The shell keeps the bytes, and the core sees only
 //! their length. Each disk operation (an order) has a ticket, which comes back with the result. A
@@ -18,6 +18,7 @@ mod read;
 mod readers;
 mod reconcile;
 mod register;
+mod relay;
 mod room;
 mod upload;
 mod upload_table;
@@ -28,9 +29,11 @@ use content::{Ask, ServeRefusal, StoreError};
 use wire::health::DiskSpace;
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::record::Placement;
+use wire::stream::PACKET_SIZE_MAX;
 use wire::{
     BootNonce, ClientKey, Contacts, Duration, ErrorCode, FileId, FileRequest, FixedPart, Instant,
-    JobId, Kind, MasterAction, MasterAddress, MasterLink, NodeId, PeerId, TimerTable, ToStorage,
+    JobId, Kind, MasterAction, MasterAddress, MasterLink, NodeId, PeerId, StreamPacket, TimerTable,
+    ToStorage,
 };
 
 pub use disk::{DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Sealed};
@@ -40,6 +43,7 @@ use lease::Leases;
 use pending::PendingOrder;
 use readers::{LimitedAccount, MAY_WRITE, Readers, SenderRights};
 use reconcile::TRASH_INTERVAL;
+use relay::Relay;
 use room::UnrecordedFiles;
 use upload_table::UploadTable;
 
@@ -255,6 +259,7 @@ pub struct Storage {
     is_stalled: bool,
     space: DiskSpace,
     readers: Readers,
+    relay: Relay,
     unrecorded: BTreeMap<LimitedAccount, UnrecordedFiles>,
     /// Time of the current event.
     now: Instant,
@@ -291,6 +296,7 @@ impl Storage {
             is_stalled: false,
             space: DiskSpace::default(),
             readers: Readers::default(),
+            relay: Relay::default(),
             unrecorded: BTreeMap::new(),
             now,
             actions: Vec::new(),
@@ -420,6 +426,9 @@ impl Storage {
                 return self.on_answer(&answer, body);
             }
             ToStorage::Answer(..) => return,
+            ToStorage::StreamPacket(packet, body) => {
+                return self.on_stream_packet(from, rights, &packet, body);
+            }
             ToStorage::NodeWelcome(welcome, body) => {
                 return self.on_node_welcome(from, &welcome, body);
             }
@@ -440,6 +449,27 @@ impl Storage {
 
         if let Err(refusal) = result {
             self.refuse(from, kind, request, &refusal);
+        }
+    }
+
+    fn on_stream_packet(
+        &mut self,
+        from: PeerId,
+        rights: &SenderRights,
+        packet: &StreamPacket,
+        body: &[u8],
+    ) {
+        let SenderRights { key, is_worker, .. } = *rights;
+        let is_account = !is_worker && key != ClientKey::default();
+        if packet.is_from_worker && is_account || body.len() > PACKET_SIZE_MAX {
+            return;
+        }
+
+        let other = self
+            .relay
+            .route(packet.stream, from, key, packet.is_from_worker, self.now);
+        if let Some(other) = other {
+            self.send(other, packet, body);
         }
     }
 

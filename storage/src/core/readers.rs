@@ -138,6 +138,7 @@ fn files_of(message: &ToStorage<'_>, is_worker: bool) -> Vec<FileId> {
         | ToStorage::PutBlock(..)
         | ToStorage::CopyFiles(..)
         | ToStorage::ReconcileFiles(..)
+        | ToStorage::StreamPacket(..)
         | ToStorage::Answer(..) => Vec::new(),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -15,6 +16,7 @@ pub const PATH: &str = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin";
 /// Exit code and output of a command.
 #[derive(Debug)]
 pub struct CommandOutput {
+    /// As a shell reports it: 128 + N after signal N.
     pub code: Option<i32>,
     pub stdout: Vec<u8>,
     pub stderr: String,
@@ -97,7 +99,7 @@ pub fn run(command: &mut Command) -> CommandOutput {
         panic!("{command:?} does not end: {stderr}");
     };
     CommandOutput {
-        code: status.code(),
+        code: status.code().or(status.signal().map(|signal| 128 + signal)),
         stdout: fs::read(path("out")).expect("it was written"),
         stderr,
     }

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::array::Repetition;
 use crate::resources::{WHOLE, check_word, thousandths_text};
+use crate::stream::ClientStdin;
 use crate::tree::check_name;
 use crate::{JobId, bytes_text, limit, secret};
 
@@ -170,16 +171,28 @@ impl JobSpec {
 
         let has_stdin = host.stdin.is_some();
         let has_image = self.inputs.image.is_some();
-        let has_other_stdin = self.inputs.stdin.is_some()
-            || self
-                .project
-                .chunk_inputs
-                .iter()
-                .any(|input| input.to.as_deref() == Some(super::STDIN_PATH));
+        let client_stdin = self.inputs.client_stdin;
+        let has_terminal = matches!(client_stdin, ClientStdin::Terminal(_));
         let conflicts = [
             (
-                has_stdin && has_other_stdin,
+                has_stdin && self.has_stored_stdin(),
                 "--host-stdin cannot be used with --stdin",
+            ),
+            (
+                client_stdin != ClientStdin::Unused && self.has_stdin_file(),
+                "--stdin and --host-stdin cannot be used with --pty, or with input from the client",
+            ),
+            (
+                has_terminal && (host.stdout.is_some() || host.stderr.is_some()),
+                "--pty cannot be used with --stdout or --stderr",
+            ),
+            (
+                has_terminal && self.cache.is_some(),
+                "--pty cannot be used with --cache",
+            ),
+            (
+                client_stdin.is_streamed() && self.redundancy.is_some(),
+                "--redundancy cannot be used with --pty, or with input from the client",
             ),
             (
                 has_stdin && self.cache.is_some(),

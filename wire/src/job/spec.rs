@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ChunkValues, JobCache, JobTable, Project, TemplateNames};
 use crate::resources::NamedAmounts;
+use crate::stream::ClientStdin;
 use crate::{
     AccountId, ArraySpec, Cause, DependencyKind, Hash, JobId, Keep, SignalTarget, WallTime,
 };
@@ -139,6 +140,16 @@ impl JobSpec {
             .files
             .iter()
             .position(|input| input.path == path)
+    }
+
+    /// True if an option names a file as the standard input of the programs.
+    pub fn has_stdin_file(&self) -> bool {
+        self.host.stdin.is_some() || self.has_stored_stdin()
+    }
+
+    pub(super) fn has_stored_stdin(&self) -> bool {
+        let mut own = self.project.chunk_inputs.iter();
+        self.inputs.stdin.is_some() || own.any(|it| it.to.as_deref() == Some(super::STDIN_PATH))
     }
 
     /// The first host option of the job: an option that gives it more of the worker's machine than
@@ -288,6 +299,8 @@ pub struct JobInputs {
     /// Without effect. Jobs of 0.1.0 may have it, from an option that is gone.
     #[bilrost(7)]
     pub prefetch: bool,
+    #[bilrost(8)]
+    pub client_stdin: ClientStdin,
 }
 
 /// An input file, as the program sees it.

@@ -1,14 +1,15 @@
-//! Requests of users about a running chunk: read its output, requeue it, signal it, or run a
-//! command beside it.
+//! Requests of users about a running chunk: read its output, requeue it, signal it, or open a
+//! stream to it.
 
+use wire::stream::{StreamOrder, StreamPurpose};
 use wire::{
-    ChunkRange, ChunkRequeued, ChunkSignaled, Instant, JobId, OutputRead, OutputStream, PeerId,
-    ReadOutput, Record, RequeueChunk, SessionReply, SessionRequest, SessionStep, SignalChunk,
-    SignalTarget, limit::OUTPUT_READ_SIZE_MAX,
+    ChunkRange, ChunkRequeued, ChunkSignaled, Instant, JobId, OpenStream, OutputRead, OutputStream,
+    PeerId, ReadOutput, Record, RequeueChunk, SignalChunk, SignalTarget, StreamOpened,
+    limit::OUTPUT_READ_SIZE_MAX,
 };
 
 use super::Worker;
-use super::event::{Action, SlotIndex};
+use super::event::{Action, SlotIndex, StreamRequest};
 use super::slots::StopReason;
 
 impl Worker {
@@ -23,6 +24,12 @@ impl Worker {
     /// commands beside it.
     fn is_checkup(&self, job: JobId) -> bool {
         self.jobs.at(job).is_some_and(|job| job.shape.is_checkup())
+    }
+
+    /// Identifies a run in the cluster. The upper half of the boot nonce differs between boots of
+    /// one worker, and the lower half between workers.
+    fn public_number(&self, run: u64) -> u64 {
+        self.settings.boot.0 ^ run
     }
 
     /// Sends the output of a running chunk. The answer is empty if the requested attempt is not
@@ -46,9 +53,7 @@ impl Worker {
         let answer = OutputRead {
             attempt: request.attempt,
             worker_uuid: self.settings.node,
-            // Mixing in the boot nonce makes the run id unique in the cluster. The upper half of
-            // the nonce differs between boots of one worker, and the lower half between workers.
-            run: self.settings.boot.0 ^ run,
+            run: self.public_number(run),
             ..empty
         };
         let offset = request.offset;
@@ -140,45 +145,60 @@ impl Worker {
         }
     }
 
-    /// Passes data to and from a session command (`zg job shell`).
-    pub(super) fn on_session(
+    pub(super) fn on_open_stream(
         &mut self,
         from: PeerId,
-        fixed: &SessionRequest,
+        request: &OpenStream,
         body: &[u8],
         actions: &mut Vec<Action>,
     ) {
-        let SessionRequest {
-            request,
-            job_uuid,
-            chunk,
-            attempt,
-            session,
-            ..
-        } = *fixed;
+        let declined = StreamOpened {
+            request: request.request,
+            ..StreamOpened::DEFAULT
+        };
+        let Ok(StreamOrder { purpose, relay }) = StreamOrder::from_record(body) else {
+            return self.send(from, declined, b"", actions);
+        };
 
-        match (
-            self.running_attempt(job_uuid, chunk, attempt)
-                .filter(|_| !self.is_checkup(job_uuid)),
-            SessionStep::from_record(body),
-        ) {
-            (Some((slot, run)), Ok(step)) => actions.push(Action::Converse {
-                to: from,
-                slot,
-                run,
-                request,
-                session,
-                step,
-            }),
-            (None, _) | (_, Err(_)) => self.send(
-                from,
-                SessionReply {
-                    request,
-                    ..SessionReply::DEFAULT
-                },
-                b"",
-                actions,
-            ),
+        let mut new = None;
+        if request.worker_uuid.is_nil() {
+            let purpose = StreamPurpose::from_record(&purpose).ok();
+            let may_open = |purpose: &StreamPurpose| {
+                *purpose == StreamPurpose::Output || !self.is_checkup(request.job_uuid)
+            };
+            let Some(purpose) = purpose.filter(may_open) else {
+                let is_over = true;
+                return self.send(
+                    from,
+                    StreamOpened {
+                        is_over,
+                        ..declined
+                    },
+                    b"",
+                    actions,
+                );
+            };
+            let found = self.running_attempt(request.job_uuid, request.chunk, request.attempt);
+            let Some((slot, run)) = found else {
+                return self.send(from, declined, b"", actions);
+            };
+            new = Some((slot, run, purpose));
         }
+
+        let answer = StreamOpened {
+            attempt: request.attempt,
+            worker_uuid: self.settings.node,
+            run: new
+                .as_ref()
+                .map_or(0, |(_, run, _)| self.public_number(*run)),
+            ..declined
+        };
+        actions.push(Action::OpenStream(Box::new(StreamRequest {
+            from,
+            stream: request.stream,
+            relay,
+            new,
+            answer,
+        })));
     }
 }

@@ -11,10 +11,11 @@ use wire::query::AnyQuestion;
 use wire::record::RunLoad;
 use wire::record::{InputCounts, NodeRecord, StoredFile};
 use wire::result::Bundle;
+use wire::stream::{RelayAddress, StreamPurpose};
 use wire::survey::Unreachable;
 use wire::{
     Contacts, ErrorCode, FileId, JobId, Keep, MasterAction, MasterAddress, OutputRead,
-    OutputStream, PeerId, SessionStep, WallTime, WorkerRequest,
+    OutputStream, PeerId, StreamId, StreamOpened, WallTime, WorkerRequest,
 };
 
 use super::settings::ServerAddress;
@@ -578,16 +579,21 @@ pub enum Action {
         /// The fixed part of the answer.
         answer: OutputRead,
     },
-    /// Pass input to a session command (`zg job shell`) and answer with its output. Starts the
-    /// command if it is new.
-    Converse {
-        to: PeerId,
-        slot: SlotIndex,
-        run: u64,
-        request: u64,
-        session: u64,
-        step: SessionStep,
-    },
+    /// Open a stream to a run or move it to another relay, and answer the leader.
+    OpenStream(Box<StreamRequest>),
+}
+
+/// The leader's request for a stream.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StreamRequest {
+    pub from: PeerId,
+    pub stream: StreamId,
+    pub relay: RelayAddress,
+    /// The slot and the number of the run to connect a new stream to, and the stream's purpose.
+    /// `None` = the stream must exist already.
+    pub new: Option<(SlotIndex, u64, StreamPurpose)>,
+    /// The answer if the stream is open.
+    pub answer: StreamOpened,
 }
 
 impl From<MasterAction> for Action {

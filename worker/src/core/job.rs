@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use wire::credit::ChunkNeed;
 use wire::job::{EarlySignal, JobDemand, JobShape, Misfit, WorkerFacts};
+use wire::stream::ClientStdin;
 use wire::{ChunkRange, ChunkSet, Duration, Executor, Instant, JobId, Keep, PeerId, SandboxLevel};
 
 use super::credit::Pace;
@@ -60,6 +61,7 @@ pub(super) struct WorkerJob {
     /// True if a chunk that has run must not be returned for another attempt.
     pub(super) runs_once: bool,
     pub(super) keep: Keep,
+    pub(super) client_stdin: ClientStdin,
     /// Interval at which output directories are saved.
     pub(super) save_every: Option<Duration>,
     /// Time when a chunk was last released, or when the job was added.
@@ -190,6 +192,7 @@ impl Worker {
             freezes: is_leased && spec.shares_paths(),
             runs_once: spec.retry.crash_limit == 0,
             keep: spec.outputs.keep,
+            client_stdin: spec.inputs.client_stdin,
             save_every: spec.outputs.save_every_ms.map(Duration::from_millis),
             idle_since: now,
         };

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use wire::owner::UserRefusal;
 use wire::result::ChunkResult;
+use wire::stream::ClientStdin;
 use wire::{
     Cause, ChunkRange, Duration, Executor, Instant, JobId, SandboxLevel, StatusState, WallTime,
 };
@@ -27,6 +28,9 @@ const ALL_CHUNKS: ChunkRange = ChunkRange {
     first: 0,
     count: u32::MAX,
 };
+
+/// Time from the start of a run whose input is streamed to the heartbeat that reports it.
+const STREAM_REPORT_DELAY: wire::Duration = wire::Duration::from_millis(2);
 
 impl Worker {
     pub(super) fn on_staged(&mut self, id: JobId) {
@@ -264,6 +268,15 @@ impl Worker {
             lease_end,
         });
 
+        if self
+            .jobs
+            .at(job)
+            .is_some_and(|job| job.client_stdin.is_streamed())
+        {
+            // The leader opens the client's stream when it learns of the run.
+            self.timers
+                .set_earlier(Timer::Heartbeat, now + STREAM_REPORT_DELAY);
+        }
         self.report_soon(now);
         self.expect_save(slot, job, now);
         if let Some(peer) = seed_peer {
@@ -502,6 +515,8 @@ impl Worker {
             Take::Nothing
         } else if held.stop == StopReason::Overfull {
             Take::Heads
+        } else if job.client_stdin == ClientStdin::Socket {
+            Take::Streams
         } else if result.cause == Cause::None {
             Take::Everything
         } else {

@@ -47,7 +47,7 @@ use wire::{
 
 pub use event::{
     Action, DiskResource, DiskUsage, Disturbance, Event, JobDetails, JobUser, KeyedRun, Parcel,
-    Refusal, RunEnd, SlotIndex, StartTrouble, Take, Usage,
+    Refusal, RunEnd, SlotIndex, StartTrouble, StreamRequest, Take, Usage,
 };
 pub use settings::{
     COLLECT_TIME_MAX, CoreConfig, DEFAULT_MEMORY, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_RANGES_MAX,
@@ -430,8 +430,8 @@ impl Worker {
             ToWorker::ReadOutput(request, _) => self.on_read_output(from, &request, actions),
             ToWorker::RequeueChunk(request, _) => self.on_requeue(from, &request, now, actions),
             ToWorker::SignalChunk(request, _) => self.on_signal(from, &request, actions),
-            ToWorker::SessionRequest(request, body) => {
-                self.on_session(from, &request, body, actions)
+            ToWorker::OpenStream(request, body) => {
+                self.on_open_stream(from, &request, body, actions)
             }
         }
     }

@@ -9,9 +9,8 @@
 //! path works everywhere, and nothing stays mounted if the worker is killed.
 
 use std::fs::{self, File};
-use std::io::{self, IoSlice, IoSliceMut};
-use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -19,13 +18,9 @@ use std::path::{Path, PathBuf};
 use node::remove::remove_tree;
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, mount};
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
-    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
-};
 use rustix::process::{getgid, getuid};
 use sandbox::namespace::{NamespaceFiles, enter_mount_namespace, enter_user_namespace};
-use sandbox::{c_path, c_string};
+use sandbox::{c_path, c_string, descriptors};
 
 use super::mount_table::MountKind;
 use crate::subprocess;
@@ -37,7 +32,6 @@ const PRIVATE: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
 /// The helper passes the device and the root of each mount, and then the two namespaces.
 const FILES: usize = 6;
-const MESSAGE_SIZE: usize = rustix::cmsg_space!(ScmRights(FILES));
 
 /// Keeps a mount and its namespaces alive.
 pub(super) struct MountNamespace {
@@ -100,22 +94,8 @@ fn parent(path: &Path) -> &Path {
 }
 
 fn receive(socket: &UnixStream) -> io::Result<[OwnedFd; FILES]> {
-    let mut space = [MaybeUninit::uninit(); MESSAGE_SIZE];
-    let mut control = RecvAncillaryBuffer::new(&mut space);
-    let flags = RecvFlags::CMSG_CLOEXEC | RecvFlags::DONTWAIT;
-    recvmsg(
-        socket,
-        &mut [IoSliceMut::new(&mut [0])],
-        &mut control,
-        flags,
-    )?;
-
     let mut files = Vec::new();
-    for message in control.drain() {
-        if let RecvAncillaryMessage::ScmRights(received) = message {
-            files.extend(received);
-        }
-    }
+    descriptors::receive(socket, &mut [0], &mut files)?;
     files
         .try_into()
         .map_err(|_| io::Error::other("the descriptors of the mount have not arrived"))
@@ -138,13 +118,7 @@ pub fn mount_and_send(path: &Path, source: &str) -> io::Result<()> {
         files.push(File::open(namespace)?.into());
     }
 
-    let files: Vec<_> = files.iter().map(OwnedFd::as_fd).collect();
-    let mut space = [MaybeUninit::uninit(); MESSAGE_SIZE];
-    let mut control = SendAncillaryBuffer::new(&mut space);
-    control.push(SendAncillaryMessage::ScmRights(&files));
-    let data = [IoSlice::new(&[0])];
-    sendmsg(io::stdin(), &data, &mut control, SendFlags::empty())?;
-    Ok(())
+    descriptors::send(io::stdin(), &[0], &files)
 }
 
 /// Returns the device and the root of a new mount.

@@ -22,7 +22,7 @@ use collect::OutputLimits;
 use left::collect_left;
 use outbox::RunOutputs;
 use output_reader::OutputReader;
-pub(super) use output_reader::ReadRequest;
+pub(super) use output_reader::{ReadRequest, read_spool};
 use upload::{OutboxDisk, Uploaded, Uploader};
 
 /// The state of the outputs.

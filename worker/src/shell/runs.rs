@@ -1,4 +1,4 @@
-//! The runs of programs: the slots that they run in, their users, containers and sessions.
+//! The runs of programs: the slots that they run in, their users and their containers.
 
 pub(super) mod chunk_run;
 pub(super) mod container;
@@ -13,7 +13,6 @@ mod life;
 pub(super) mod places;
 pub(super) mod program;
 pub(super) mod runtime;
-mod sessions;
 mod slot;
 mod slots;
 pub(super) mod user;
@@ -40,7 +39,6 @@ use chunk_run::shows_inputs;
 use environment::BaseEnvironment;
 use gpus::Gpus;
 use isolation::{Isolation, ViewMode, WorkLayer, environments_in};
-use sessions::Sessions;
 use slots::{SlotNeeds, SlotPool};
 use user::{UnixUser, UserError, UserRules};
 
@@ -62,7 +60,6 @@ pub(super) struct RunState {
     environment: BaseEnvironment,
     /// Reserved containers are reached at this address.
     host: IpAddr,
-    sessions: Sessions,
     /// Bytes that all programs may use together.
     memory: u64,
     /// When the running programs are measured next.
@@ -107,7 +104,6 @@ impl RunState {
             environment,
             host,
             isolates,
-            sessions: Sessions::default(),
             memory: settings.memory,
             measure_at: Instant(0),
         })

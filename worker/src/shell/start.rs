@@ -25,6 +25,7 @@ use super::runs::gpus::Gpus;
 use super::runs::runtime::ContainerRuntime;
 use super::runs::{self, RunState};
 use super::scratch::{Medium, Scratch, remove_if_made};
+use super::streams::StreamState;
 use super::sweep::Sweeper;
 use super::{
     Shell, ShellError, Startup, cannot_start_threads, lacks, machine_memory, scope, slots_failed,
@@ -136,6 +137,7 @@ impl Shell {
             &mut sweeper,
         )
         .map_err(slots_failed)?;
+        let streams = StreamState::new(&startup);
         let (outputs, left) = OutputState::start(&startup, inputs.cache.clone(), clock.wall())
             .map_err(cannot_start_threads)?;
 
@@ -169,6 +171,7 @@ impl Shell {
             runs,
             inputs,
             outputs,
+            streams,
             pending: VecDeque::new(),
             actions: Vec::new(),
         })

@@ -560,9 +560,10 @@ impl Scenario {
             Action::Collect { slot, take, .. } => format!("collect {slot} {take:?}"),
             Action::Upload { run, .. } => format!("upload {}", self.chunk_of(*run)),
             Action::Release { run } => format!("release {}", self.chunk_of(*run)),
-            Action::Converse { run, step, .. } => {
-                format!("converse {:?} in {}", step.start, self.chunk_of(*run))
-            }
+            Action::OpenStream(request) => match &request.new {
+                Some((_, run, purpose)) => format!("open {purpose:?} to {}", self.chunk_of(*run)),
+                None => "move a stream".into(),
+            },
             Action::SendOutput {
                 slot,
                 run,
@@ -692,6 +693,7 @@ fn message_text(frame: &[u8]) -> String {
         Message::NodeHello(hello, _) => format!("hello {}", hello.request - FIRST_HELLO + 1),
         Message::ChunkSignaled(m, _) => format!("signaled {}: {}", m.request, m.was_running),
         Message::ChunkRequeued(m, _) => format!("requeued {}: {}", m.request, m.was_running),
+        Message::StreamOpened(m, _) => format!("stream {} of attempt {}", m.request, m.attempt),
         Message::OutputRead(read, _) => {
             format!("output {} of attempt {}", read.request, read.attempt)
         }

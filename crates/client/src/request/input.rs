@@ -247,6 +247,14 @@ fn single_file(field: &str, word: &Text, referents: &Referents) -> Result<Staged
     Ok(staged)
 }
 
+impl JobDraft {
+    /// Adds a stored file at a path below the working directory, and returns its input.
+    pub fn add_input(&mut self, staged: Staged, path: Vec<u8>) -> &mut Input {
+        let position = push(self, staged, path, staged.executable);
+        &mut self.spec.inputs.files[position as usize]
+    }
+}
+
 /// Adds an input and returns its position.
 fn push(draft: &mut JobDraft, staged: Staged, path: Vec<u8>, executable: bool) -> u32 {
     let Staged {

@@ -7,6 +7,7 @@ use wire::job::{
     ChunkLimits, HostAccess, Invocation, JobCache, JobInputs, JobOutputs, JobPayment, JobSpec,
     JobTable, Project, Requirements, RetryPolicy, StartRules, TemplateNames, is_url,
 };
+use wire::stream::ClientStdin;
 use wire::{ArraySpec, JobId};
 
 use super::value::{
@@ -35,6 +36,7 @@ impl JobRequest {
             submit_dir,
             places,
             ignores_chunk_numbers,
+            withholds_stdin,
             array: _,
             jobs: _,
             table,
@@ -131,7 +133,14 @@ impl JobRequest {
                 is_shell: shell.is_some(),
                 secrets: secret.into_iter().collect(),
             },
-            inputs: JobInputs::default(),
+            inputs: JobInputs {
+                client_stdin: if withholds_stdin {
+                    ClientStdin::Withheld
+                } else {
+                    ClientStdin::Unused
+                },
+                ..JobInputs::default()
+            },
             outputs: JobOutputs {
                 patterns,
                 save_every_ms: save_every.map(|interval| interval.0),
@@ -263,6 +272,7 @@ impl JobRequest {
         } = command;
 
         let JobInputs {
+            client_stdin,
             prefetch: _,
             files: _,
             stdin: _,
@@ -327,6 +337,7 @@ impl JobRequest {
             no_input: false,
             env_all: false,
             ignores_chunk_numbers: cache.as_ref().is_some_and(|it| it.ignores_numbers),
+            withholds_stdin: client_stdin != ClientStdin::Unused,
             places: unless(project, Project::default()).map(ProjectRequest::from),
             uses,
             // Even if it is empty. Otherwise `zg` would add its own directory.

@@ -5,12 +5,14 @@ use wire::job::JobControl;
 use wire::owner::JobOwner;
 use wire::quota::Quotas;
 use wire::record::NodeList;
+use wire::stream::{RelayAddress, StreamOrder};
 use wire::*;
 
-use super::query::session;
+use super::query::{open_stream, session};
 use super::request::quota_changes;
 use super::subject::{
-    BALANCER, BOOT, EPOCH, JOBS, MASTER, STORAGE, WALL, WORKER, node, nodes, plain_spec, submit,
+    BALANCER, BOOT, EPOCH, JOBS, KEYS, MASTER, STORAGE, WALL, WORKER, node, nodes, plain_spec,
+    submit,
 };
 
 /// Events of every kind, in a valid order.
@@ -178,19 +180,20 @@ pub(super) fn master_messages() -> Vec<Vec<u8>> {
             ..wire::MasterNotice::DEFAULT
         }
         .frame(MASTER, b""),
-        session(MASTER),
+        open_stream(MASTER, &stream_order().to_record()),
         ExplainJob {
             request: 1,
             job_uuid: JOBS[0],
             ..ExplainJob::DEFAULT
         }
         .frame(MASTER, b""),
-        SessionReply {
+        StreamOpened {
             request: 1,
-            is_found: true,
-            ..SessionReply::DEFAULT
+            attempt: 1,
+            worker_uuid: WORKER,
+            ..StreamOpened::DEFAULT
         }
-        .frame(MASTER, b"line"),
+        .frame(MASTER, &stream_order().relay.to_record()),
         Committed {
             request: 1,
             term: 1,
@@ -333,4 +336,15 @@ pub fn steps(to: NodeId, from: NodeId) -> Vec<Vec<u8>> {
         fixed.frame(from, &body.bytes)
     };
     (0..10).map(step).collect()
+}
+
+fn stream_order() -> StreamOrder {
+    StreamOrder {
+        purpose: session(),
+        relay: RelayAddress {
+            node: STORAGE,
+            endpoint: "tcp://127.0.0.1:7201".into(),
+            key: KEYS[0],
+        },
+    }
 }

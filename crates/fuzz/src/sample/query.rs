@@ -1,9 +1,10 @@
 //! Queries, watches, and requests about running chunks.
 
 use wire::query::*;
+use wire::stream::{SessionCommand, StreamPurpose, TerminalSize};
 use wire::*;
 
-use super::subject::{BALANCER, CLIENT, JOBS, KEYS, WORKER, stored_file};
+use super::subject::{BALANCER, CLIENT, JOBS, KEYS, STREAM, WORKER, stored_file};
 
 /// One query of each kind.
 pub fn questions() -> Vec<AnyQuestion> {
@@ -86,6 +87,10 @@ pub fn questions() -> Vec<AnyQuestion> {
             is_uploading: true,
         }
         .into(),
+        FindWanted {
+            workers: vec![WORKER],
+        }
+        .into(),
         GetStatus.into(),
         ListAccounts { page }.into(),
         GetOwnAccount.into(),
@@ -130,7 +135,7 @@ pub(super) fn queries() -> Vec<Vec<u8>> {
         }
         .frame(CLIENT, b""),
     );
-    frames.push(session(CLIENT));
+    frames.push(open_stream(CLIENT, &session()));
     frames.push(
         ExplainJob {
             job_uuid: JOBS[0],
@@ -157,30 +162,26 @@ pub(super) fn queries() -> Vec<Vec<u8>> {
     frames
 }
 
-pub(super) fn session(sender: NodeId) -> Vec<u8> {
-    let step = SessionStep {
-        start: Some(SessionCommand {
-            terminal: b"dumb".to_vec(),
-            words: vec![b"sh".to_vec()],
-        }),
+/// A request for a stream. The leader's has a `StreamOrder` as its body.
+pub(super) fn open_stream(sender: NodeId, body: &[u8]) -> Vec<u8> {
+    let fixed = OpenStream {
+        request: 1,
+        job_uuid: JOBS[0],
+        attempt: 1,
+        stream: STREAM,
+        ..OpenStream::DEFAULT
+    };
+    fixed.frame(sender, body)
+}
+
+pub(super) fn session() -> Vec<u8> {
+    let command = SessionCommand {
+        terminal_type: b"dumb".to_vec(),
+        words: vec![b"sh".to_vec()],
         terminal: Some(TerminalSize {
             rows: 24,
             columns: 80,
         }),
-        input: b"ls\n".to_vec(),
-        input_offset: 0,
-        is_input_complete: false,
-        stream: OutputStream::Output,
-        offset: 0,
-        length: 100,
-        is_last: false,
     };
-    let fixed = SessionRequest {
-        request: 1,
-        job_uuid: JOBS[0],
-        attempt: 1,
-        session: 1,
-        ..SessionRequest::DEFAULT
-    };
-    fixed.frame(sender, &step.to_record())
+    StreamPurpose::Session(command).to_record()
 }

@@ -20,6 +20,7 @@ pub const JOBS: [JobId; 2] = [J1, J2];
 pub const RESERVED: JobId = JobId([30; 16]);
 /// The boot of every node.
 pub const BOOT: BootNonce = BootNonce(1 << 32 | 0xABCD);
+pub const STREAM: wire::StreamId = wire::StreamId([40; 16]);
 pub const EPOCH: u64 = 1;
 /// Number of chunks of each job.
 pub const CHUNKS: u32 = 12;

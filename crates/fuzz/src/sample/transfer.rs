@@ -2,9 +2,9 @@
 
 use wire::*;
 
-use super::subject::{CLIENT, STORAGE, WORKER, stored_file};
+use super::subject::{CLIENT, STORAGE, STREAM, WORKER, stored_file};
 
-/// File transfers, from both sides.
+/// File transfers and streams, from both sides.
 pub(super) fn transfers() -> Vec<Vec<u8>> {
     let file = stored_file(b"input");
     let file_uuid = file.file;
@@ -18,7 +18,20 @@ pub(super) fn transfers() -> Vec<Vec<u8>> {
     let mut receipts = Writer::new();
     receipts.plain(&file.receipts[0]);
 
+    let packet = StreamPacket {
+        stream: STREAM,
+        limit: 100,
+        round: 1,
+        ..StreamPacket::DEFAULT
+    };
+
     vec![
+        packet.frame(CLIENT, b"input"),
+        StreamPacket {
+            is_from_worker: true,
+            ..packet
+        }
+        .frame(WORKER, b"output"),
         request.frame(CLIENT, b""),
         request.seed_frame(CLIENT, b""),
         FileRequest {

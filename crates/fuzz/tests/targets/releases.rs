@@ -16,6 +16,9 @@ use wire::{KINDS, Kind, KindRow, Message, Reader, Record, hex, parse_hex};
 /// Masters of different builds exchange these, so they cannot even grow.
 const FROZEN: [Kind; 1] = [Kind::RaftMessage];
 
+/// Streams have replaced these, which were never stored. Their numbers stay unused.
+const RETIRED: [&str; 2] = ["session_request", "session_reply"];
+
 fn layout(row: &KindRow) -> Value {
     let fields: Vec<String> = row
         .fields
@@ -73,6 +76,11 @@ fn the_messages_of_all_releases_are_readable() {
                 .expect("JSON");
         for old in recorded["layouts"].as_array().expect("a list") {
             let row = KINDS.iter().find(|row| old["number"] == row.kind as u8);
+            if RETIRED.iter().any(|name| old["name"] == *name) {
+                assert!(row.is_none(), "{folder:?}: the number of {old} is used");
+                continue;
+            }
+
             let row = row.unwrap_or_else(|| panic!("{folder:?}: {old} is missing"));
             let mut new = layout(row);
             if !FROZEN.contains(&row.kind) {
@@ -85,7 +93,10 @@ fn the_messages_of_all_releases_are_readable() {
         }
         for sample in recorded["samples"].as_array().expect("a list") {
             let frame = parse_hex(sample[1].as_str().expect("text")).expect("hex");
-            assert_eq!(json!(reading(&frame)), sample[0], "{folder:?}: {sample}");
+            let read_as = sample[0].as_str().unwrap_or_default();
+            if !RETIRED.iter().any(|name| read_as.starts_with(name)) {
+                assert_eq!(json!(reading(&frame)), sample[0], "{folder:?}: {sample}");
+            }
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::grace::Grace;
 use crate::outcome::RunEnd;
 use crate::process_tree as tree;
 use crate::protocol::SlotReport;
+use crate::spawn::launch_plain;
 use crate::streams::Overflow;
 
 /// How long to wait for killed processes. Any that remain are stuck in the kernel, most likely on a
@@ -155,7 +156,7 @@ impl SlotProcess {
         if self.unswept.is_empty() {
             return Ok(());
         }
-        let pid = self.launcher.launch_plain(&self.unswept);
+        let pid = launch_plain(&self.unswept);
         let pid = pid.map_err(io::Error::from)?;
 
         let deadline = now() + SWEEP_TIME_MAX;
@@ -219,10 +220,10 @@ impl SlotProcess {
             } else {
                 libc::WEXITSTATUS(status) as u8
             };
-            self.report(&SlotReport::Joined {
+            self.report(&SlotReport::Left {
                 run,
                 session,
-                exit_code: Some(exit_code),
+                exit_code,
             });
         }
 

@@ -6,11 +6,11 @@ use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 
 use libc::pid_t;
-use rustix::fs::{FileType, Mode, OFlags, fstat};
+use rustix::fs::{FileType, OFlags, fstat};
 use rustix::io::Errno;
-use rustix::process::{Gid, Uid};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
+use super::connected::ConnectedStreams;
 use super::{RunningProgram, SlotProcess, inherited};
 use crate::clock::now;
 use crate::credentials::AsUser;
@@ -18,8 +18,7 @@ use crate::group::OomScore;
 use crate::host_file::{self, ErrorFile};
 use crate::input::InputDirectory;
 use crate::protocol::{ENGINE_AWAY, SlotReport, StartError, StartProgram};
-use crate::sandbox::Sandbox;
-use crate::spawn::{EXIT_CODE_NOT_STARTABLE, not_startable};
+use crate::spawn::{EXIT_CODE_NOT_STARTABLE, launch, not_startable};
 
 impl SlotProcess {
     pub(super) fn start(&mut self, start: &StartProgram) {
@@ -71,6 +70,7 @@ impl SlotProcess {
                 self.running = Some(RunningProgram {
                     memory_max: start.memory,
                     sweeper: start.sweeper.clone(),
+                    has_terminal: start.has_terminal(),
                     ..RunningProgram::new(run, main, started)
                 });
                 self.lease.set(start.lease_end);
@@ -113,19 +113,33 @@ impl SlotProcess {
 
         let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
         let acting = AsUser::of(start.user.as_ref()).map_err(as_user)?;
+        let connected = ConnectedStreams::open(start, false).map_err(in_slot)?;
+        let [input, output, error] = connected.of_program;
         let files = [
-            stdin,
-            self.open_output(start, "output", &start.stdout, start.stdout_file.as_deref())?,
-            self.open_output(start, "error", &start.stderr, start.stderr_file.as_deref())?,
+            input.unwrap_or(stdin),
+            match output {
+                Some(output) => output,
+                None => {
+                    self.open_output(start, "output", &start.stdout, start.stdout_file.as_deref())?
+                }
+            },
+            match error {
+                Some(error) => error,
+                None => {
+                    self.open_output(start, "error", &start.stderr, start.stderr_file.as_deref())?
+                }
+            },
         ];
         drop(acting);
+        self.connect_run(start, &connected.of_worker)
+            .map_err(in_slot)?;
 
         self.error_file = ErrorFile::of(start, &files[2]);
         let user = start.user.as_ref().filter(|_| !start.is_runtime);
         self.is_exposed = user.is_none();
         OomScore::start_first_victim(self.oom_score.as_ref(), || {
             let _acting = AsUser::of(user).map_err(as_user)?;
-            self.launcher.launch(start, &files, &self.sandbox)
+            launch(start, &files, &self.sandbox)
         })
     }
 
@@ -216,54 +230,41 @@ impl SlotProcess {
     /// Starts a session command alongside the running program.
     pub(super) fn join(&mut self, session: u64, start: &StartProgram) {
         let run = start.run;
-        let exit_code = match self.is_running(run).then(|| self.launch_beside(start)) {
+        let exit_code = match self
+            .is_running(run)
+            .then(|| self.launch_beside(session, start))
+        {
             Some(Ok(pid)) => {
                 self.joined.insert(pid, (run, session));
-                None
+                return;
             }
-            Some(Err(error)) => Some(error.exit_code),
-            None => Some(EXIT_CODE_NOT_STARTABLE),
+            Some(Err(error)) => error.exit_code,
+            None => EXIT_CODE_NOT_STARTABLE,
         };
-        self.report(&SlotReport::Joined {
+        self.report(&SlotReport::Left {
             run,
             session,
             exit_code,
         });
     }
 
-    fn launch_beside(&self, start: &StartProgram) -> Result<pid_t, StartError> {
-        let (launcher, outputs, flags) = if start.stdout.is_empty() {
-            (
-                &self.joiner,
-                [&start.stdin; 2],
-                [OFlags::RDWR, OFlags::RDWR],
-            )
-        } else {
-            (
-                &self.launcher,
-                [&start.stdout, &start.stderr],
-                [OFlags::RDONLY, OFlags::WRONLY],
-            )
-        };
-        let files = [
-            open("cannot read", &self.sandbox, &start.stdin, flags[0])?,
-            open("cannot write to", &self.sandbox, outputs[0], flags[1])?,
-            open("cannot write to", &self.sandbox, outputs[1], flags[1])?,
-        ];
-
+    fn launch_beside(&mut self, session: u64, start: &StartProgram) -> Result<pid_t, StartError> {
         let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
         let user = start.user.as_ref().filter(|_| !start.is_runtime);
-        if let Some(user) = user {
-            // The command reopens its terminal, so its user must own it.
-            let (user, group) = (Uid::from_raw(user.user), Gid::from_raw(user.group));
-            rustix::fs::fchown(&files[0], Some(user), Some(group)).map_err(as_user)?;
-        }
 
-        let launch = || {
+        let acting = AsUser::of(user).map_err(as_user)?;
+        let connected = ConnectedStreams::open(start, true).map_err(in_slot)?;
+        drop(acting);
+        self.pass_to_worker(start.run, Some(session), &connected.of_worker)
+            .map_err(in_slot)?;
+        let files = connected.of_program;
+        let files = files.map(|file| file.expect("a session has pipes or a terminal"));
+
+        let launch_as_user = || {
             let _acting = AsUser::of(user).map_err(as_user)?;
-            launcher.launch(start, &files, &self.sandbox)
+            launch(start, &files, &self.sandbox)
         };
-        OomScore::start_first_victim(self.oom_score.as_ref(), launch).inspect_err(|error| {
+        OomScore::start_first_victim(self.oom_score.as_ref(), launch_as_user).inspect_err(|error| {
             // If the client has disconnected, the message is lost.
             let _ = rustix::io::write(&files[2], format!("{}\n", error.message).as_bytes());
         })
@@ -284,11 +285,4 @@ fn refuse_directory(file: OwnedFd) -> Result<OwnedFd, Errno> {
     } else {
         Ok(file)
     }
-}
-
-/// Opens a pipe or a terminal that the worker has made for a session.
-fn open(what: &str, sandbox: &Sandbox, path: &CStr, flags: OFlags) -> Result<OwnedFd, StartError> {
-    let flags = flags | OFlags::CLOEXEC | OFlags::NOCTTY | OFlags::NOFOLLOW;
-    rustix::fs::open(&*sandbox.host_path(path), flags, Mode::empty())
-        .map_err(|errno| not_startable(what, path, errno))
 }

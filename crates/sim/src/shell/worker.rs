@@ -10,7 +10,7 @@ use wire::record::{NodeRecord, WorkerOffer};
 use wire::result::Bundle;
 use wire::{
     AccountId, Duration, FileClass, FileId, FixedPart, Instant, JobId, PeerId, Resources, Role,
-    SessionReply, ToClient, WallTime,
+    ToClient, WallTime,
 };
 use worker::core::{
     Action, CoreConfig, Event, JobDetails, Parcel, RunEnd, ServerAddress, StartTrouble, Take,
@@ -415,14 +415,8 @@ impl WorkerShell {
             Action::Release { run } => {
                 self.kept.remove(&run);
             }
-            Action::Converse { to, request, .. } => context.send(
-                to,
-                SessionReply {
-                    request,
-                    ..SessionReply::DEFAULT
-                }
-                .frame(self.identity.node, b""),
-            ),
+            // No simulated client opens one.
+            Action::OpenStream(_) => {}
             // Simulated programs write only when they end.
             Action::SendOutput { to, answer, .. } => {
                 context.send(to, answer.frame(self.identity.node, b""))

@@ -12,6 +12,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("wire", &[]),
     ("node", &["wire"]),
     ("content", &["node", "wire"]),
+    ("stream", &["node", "wire"]),
     ("image", &[]),
     ("remote", &["content"]),
     ("ledger", &["wire"]),
@@ -21,9 +22,11 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("sandbox", &["content", "node", "wire"]),
     (
         "worker",
-        &["sandbox", "content", "image", "remote", "node", "wire"],
+        &[
+            "sandbox", "content", "image", "remote", "stream", "node", "wire",
+        ],
     ),
-    ("client", &["ledger", "content", "node", "wire"]),
+    ("client", &["ledger", "content", "stream", "node", "wire"]),
     (
         "gateway",
         &["client", "image", "ledger", "content", "node", "wire"],

@@ -27,6 +27,7 @@ pub mod run;
 mod secret;
 mod server;
 mod service;
+mod shell;
 mod slurm;
 mod status;
 mod submit;
@@ -46,6 +47,7 @@ use terminal::context::{CommandResult, Context};
 pub enum TopLevelCommand {
     Run(Box<run::RunCommand>),
     Submit(Box<submit::SubmitCommand>),
+    Shell(Box<shell::ShellCommand>),
     List(job::list::ListCommand),
     Ls(job::ls::LsCommand),
     Logs(job::logs::LogsCommand),
@@ -142,6 +144,7 @@ impl TopLevelCommand {
         match self {
             Self::Run(command) => command.execute(context),
             Self::Submit(command) => command.execute(context),
+            Self::Shell(command) => command.execute(context),
             Self::List(command) => command.execute(context),
             Self::Ls(command) => command.execute(context),
             Self::Logs(command) => command.execute(context),

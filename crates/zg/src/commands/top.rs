@@ -17,7 +17,8 @@ use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use wire::record::{JobRecord, NodeHealth, NodeRecord, StatusRecord};
 use wire::resources::thousandths_text;
-use wire::{Instant, Role, TerminalSize, WallTime};
+use wire::stream::TerminalSize;
+use wire::{Instant, Role, WallTime};
 
 use crate::ui::jobs::{LIST_EXPENDABLE, LIST_HEADERS, list_row, used_cpus, used_memory};
 use crate::ui::nodes::state_word;

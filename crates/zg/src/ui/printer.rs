@@ -11,20 +11,21 @@ use client::reason::logged_reason;
 use client::report::Failure;
 use client::request::COMMON;
 use client::{
-    ClientError, Connection, JobDraft, LoadedTable, OUTPUT_INTERVAL, OutputCursor, ReadError,
-    ReadList, ReadOutcome, Submitted,
+    ClientError, Connection, JobDraft, LoadedTable, ReadError, ReadList, Streams, Submitted,
 };
 use submit::command;
 use terminal::job::wait_failure;
 use terminal::output::{Output, eprint};
 use wire::record::ChunkRecord;
 use wire::{
-    ArraySpec, Cause, ChunkRange, ChunkSet, ChunkState, Duration, FileAddress, JobId, NodeId,
-    OutputStream,
+    ArraySpec, Cause, ChunkRange, ChunkSet, ChunkState, Duration, FileAddress, Instant, JobId,
+    NodeId,
 };
 
 use super::label::LineLabel;
+use super::live::LiveOutput;
 use super::progress::{self, JobBar, JobSummary};
+use super::screen::TerminalMode;
 use super::{sandbox, wait};
 
 /// Number of chunk records in one request.
@@ -33,6 +34,8 @@ const CHUNKS_PER_REQUEST: u32 = 1_000;
 const STATE_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval that replaces `STATE_INTERVAL` after events were missed.
 const STATE_INTERVAL_AFTER_GAP: Duration = Duration::from_secs(1);
+/// The same while the program reacts to Ctrl-C.
+const STATE_INTERVAL_WHILE_ENDING: Duration = Duration::from_millis(200);
 
 const BAR_INTERVAL: Duration = Duration::from_millis(200);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,14 +51,15 @@ pub struct PrintOptions {
 }
 
 pub struct Printer<'a> {
-    connection: &'a mut Connection,
-    submitted: Submitted,
+    pub connection: &'a mut Connection,
+    pub submitted: Submitted,
     array: ArraySpec,
     pub chunk_count: u32,
     unprinted: ChunkSet,
-    /// For a job with a single chunk: the read position and the line label of standard output and
-    /// of standard error.
-    live: Option<[(OutputCursor, LineLabel); 2]>,
+    /// Set for a job with a single chunk.
+    live: Option<LiveOutput>,
+    /// If set, `print_while` returns at this time, and calls `goes_on` more often.
+    pub deadline: Option<Instant>,
     output: &'a Output,
     pub table: LoadedTable,
     options: PrintOptions,
@@ -88,6 +92,7 @@ pub struct Printer<'a> {
 impl<'a> Printer<'a> {
     pub fn new(
         connection: &'a mut Connection,
+        streams: &Streams,
         submitted: Submitted,
         draft: JobDraft,
         table: LoadedTable,
@@ -95,6 +100,12 @@ impl<'a> Printer<'a> {
         options: PrintOptions,
     ) -> Result<Self, ClientError> {
         let chunk_count = draft.chunk_count()?;
+        let live = (chunk_count == 1).then(|| {
+            let number = draft.spec.array.number(0);
+            let label = || LineLabel::new(options.label.then_some(&table), number);
+            LiveOutput::start(streams.clone(), submitted.job, number, label)
+        });
+
         Ok(Self {
             not_found: Some(command::not_found_reason(&draft)),
             has_unsent_program: command::is_unsent(&draft.spec.project),
@@ -106,7 +117,8 @@ impl<'a> Printer<'a> {
             array: draft.spec.array,
             chunk_count,
             unprinted: ChunkSet::full(chunk_count),
-            live: None,
+            live,
+            deadline: None,
             output,
             table,
             options,
@@ -135,7 +147,6 @@ impl<'a> Printer<'a> {
         let mut explain_at = Some(checked_at + wait::UNEXPLAINED_MAX);
         let mut check_at = checked_at;
         let mut draw_at = checked_at;
-        let mut live_at = (self.chunk_count == 1).then_some(checked_at + OUTPUT_INTERVAL);
 
         while !self.unprinted.is_empty() {
             if let Some(bar) = self
@@ -150,9 +161,10 @@ impl<'a> Printer<'a> {
                 draw_at = self.connection.clock().now() + BAR_INTERVAL;
             }
 
-            let change = self
-                .connection
-                .watch_job(self.submitted.job, after, live_at)?;
+            let end = self
+                .deadline
+                .map(|_| self.connection.clock().now() + STATE_INTERVAL_WHILE_ENDING);
+            let change = self.connection.watch_job(self.submitted.job, after, end)?;
             after = change.index;
             self.print_ended(&change.ended)?;
             if change.is_gap {
@@ -163,63 +175,25 @@ impl<'a> Printer<'a> {
             if explain_at.take_if(|at| *at <= now).is_some() && !self.unprinted.is_empty() {
                 wait::explain(self.connection, self.output, self.submitted.job)?;
             }
-            if change.job_ended || now >= check_at {
+            if change.job_ended || now >= check_at || self.deadline.is_some() {
                 self.print_missed()?;
-                if !goes_on(self.connection) {
+                if self.deadline.is_some_and(|it| it <= now) || !goes_on(self.connection) {
                     break;
                 }
                 checked_at = now;
                 check_at = now + STATE_INTERVAL;
             }
 
-            if live_at.is_some_and(|at| at <= now) && !self.unprinted.is_empty() {
-                self.print_live(None)?;
-                live_at = Some(self.connection.clock().now() + OUTPUT_INTERVAL);
-            }
+            self.live.as_ref().map_or(Ok(()), LiveOutput::check)?;
         }
 
         self.bar = None;
         Ok(())
     }
 
-    /// Prints the new output of a job's single chunk. While it runs, only a part of each stream is
-    /// read at once, so that neither delays the other. `ended` is its final record.
-    fn print_live(&mut self, ended: Option<&ChunkRecord>) -> Result<(), ReadError> {
-        let number = self.array.number(0);
-        let begin = |stream| {
-            (
-                OutputCursor::new(self.submitted.job, 0, stream, 0),
-                LineLabel::new(self.options.label.then_some(&self.table), number),
-            )
-        };
-        let [output, error] = self
-            .live
-            .get_or_insert_with(|| [begin(OutputStream::Output), begin(OutputStream::Error)]);
-
-        let mut print = |(cursor, label): &mut (OutputCursor, LineLabel), to: &mut dyn Write| {
-            loop {
-                let outcome = if let Some(chunk) = ended {
-                    self.connection.read_stored_output(
-                        cursor,
-                        chunk.clone(),
-                        &mut label.writer(to),
-                    )?
-                } else {
-                    self.connection
-                        .read_new_output(cursor, &mut label.writer(to))?
-                };
-                if ended.is_some() || matches!(outcome, ReadOutcome::Changed { .. }) {
-                    label.finish(to).map_err(ReadError::Output)?;
-                    to.flush().map_err(ReadError::Output)?;
-                }
-                let ReadOutcome::Changed { rerun } = outcome else {
-                    return Ok(());
-                };
-                wait::restart_output(cursor, number, rerun);
-            }
-        };
-        print(output, &mut io::stdout().lock())?;
-        print(error, &mut io::stderr().lock())
+    /// True if the output of all chunks is printed.
+    pub fn is_complete(&self) -> bool {
+        self.unprinted.is_empty()
     }
 
     /// Prints the chunks whose end events were missed.
@@ -333,9 +307,8 @@ impl<'a> Printer<'a> {
 
     fn print_chunk(&mut self, list: &mut ReadList, chunk: &ChunkRecord) -> Result<(), ReadError> {
         let number = self.array.number(chunk.chunk);
-        if self.chunk_count == 1 {
-            // The stored output may be shorter than what was read live.
-            self.print_live(Some(chunk))?;
+        if let Some(live) = &self.live {
+            live.finish(self.connection, chunk)?;
         } else if let Some(bundle) = chunk.result.as_ref().and_then(|result| result.bundle) {
             let mut print = |address: Option<FileAddress>, to: &mut dyn Write, is_shown: bool| {
                 let Some(address) = address else {
@@ -450,8 +423,11 @@ impl Write for LineEnd<'_> {
 }
 
 /// Cancels the jobs of submission `number` if the user pressed Ctrl-C or closed the output. After
-/// any other error, they keep running.
+/// any other error, they keep running. A closed pipe then ends this process, without a message.
 pub fn stop(connection: &mut Connection, error: ReadError, number: u64, jobs: &[JobId]) -> Failure {
+    TerminalMode::restore();
+    let is_pipe_closed =
+        matches!(&error, ReadError::Output(it) if it.kind() == io::ErrorKind::BrokenPipe);
     let failure = match error {
         ReadError::Client(error) if !matches!(error, ClientError::Interrupted) => {
             return wait_failure(error, number);
@@ -472,6 +448,7 @@ pub fn stop(connection: &mut Connection, error: ReadError, number: u64, jobs: &[
         .cancel_each(&ranges)
         .map(|counts| counts.iter().sum::<u64>())
     {
+        Ok(_) if is_pipe_closed => node::signal::end_by_broken_pipe(),
         Ok(0) => failure.hint(format!(
             "Job {number} had already ended. See: zg job info {number}"
         )),

@@ -22,6 +22,8 @@ use submit::view::{
 use terminal::output::{Output, eprint};
 use wire::JobId;
 
+use super::screen::TerminalMode;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After so many polls, the answering process is started again if it has ended.
 const POLLS_PER_CHECK: u32 = 20;
@@ -181,7 +183,18 @@ fn open_terminal() -> Option<File> {
     (is_foreground && io::stderr().is_terminal()).then_some(terminal)
 }
 
-fn ask(mut terminal: File, question: &str) -> Consent {
+/// Takes the terminal from a remote program, if that has it.
+fn ask(terminal: File, question: &str) -> Consent {
+    let mut mode = TerminalMode::lock();
+    let was_raw = mode.is_raw();
+    mode.set_raw(false);
+
+    let consent = read_consent(terminal, question);
+    mode.set_raw(was_raw);
+    consent
+}
+
+fn read_consent(mut terminal: File, question: &str) -> Consent {
     // What was typed before the question is no reply to it.
     let _ = rustix::termios::tcflush(&terminal, rustix::termios::QueueSelector::IFlush);
 

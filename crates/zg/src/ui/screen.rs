@@ -1,34 +1,87 @@
 //! The size and the settings of the terminal.
 
-use std::process::{Command, Stdio};
+use std::io::{self, IsTerminal};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
 
-use wire::TerminalSize;
+use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+use wire::stream::TerminalSize;
+
+const RESTORE_TRIES: u32 = 200;
+
+/// Locked by whoever reads from the terminal.
+static MODE: Mutex<TerminalMode> = Mutex::new(TerminalMode { cooked: None });
+
+/// Whether the terminal is in raw mode, in which all keys go to a remote program.
+pub struct TerminalMode {
+    /// The settings to restore, while it is raw.
+    cooked: Option<Termios>,
+}
+
+/// Restores the terminal when it is dropped.
+pub struct RestoreTerminal;
 
 /// Rows and columns of the terminal of this process.
 pub fn terminal_size() -> TerminalSize {
-    let size = stty(&["size"]).unwrap_or_default();
-    let (rows, columns) = size.split_once(' ').unwrap_or_default();
-    let number = |text: &str, default| {
-        text.parse()
-            .ok()
-            .filter(|number| *number > 0)
-            .unwrap_or(default)
-    };
+    let size = tcgetwinsize(io::stdin()).ok();
+    let size = size.filter(|size| size.ws_row > 0 && size.ws_col > 0);
     TerminalSize {
-        rows: number(rows, 24),
-        columns: number(columns, 80),
+        rows: size.map_or(24, |size| size.ws_row),
+        columns: size.map_or(80, |size| size.ws_col),
     }
 }
 
-/// Runs `stty` on the terminal of this process. `None` if it fails.
-pub fn stty(arguments: &[&str]) -> Option<String> {
-    let ran = Command::new("stty")
-        .args(arguments)
-        .stdin(Stdio::inherit())
-        .stderr(Stdio::null())
-        .output()
-        .ok()?;
-    ran.status
-        .success()
-        .then(|| String::from_utf8_lossy(&ran.stdout).trim().to_owned())
+/// True if a person types the input of this process, and sees its output.
+pub fn is_interactive() -> bool {
+    io::stdin().is_terminal() && io::stdout().is_terminal()
+}
+
+/// The value of `TERM` for a remote program.
+pub fn terminal_type() -> Vec<u8> {
+    let kind = std::env::var_os("TERM").unwrap_or_else(|| "dumb".into());
+    kind.into_encoded_bytes()
+}
+
+impl TerminalMode {
+    pub fn lock() -> MutexGuard<'static, Self> {
+        MODE.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Leaves raw mode. It does not wait for the reply to a question, during which the terminal is
+    /// not raw anyway.
+    pub fn restore() {
+        for _ in 0..RESTORE_TRIES {
+            if let Ok(mut mode) = MODE.try_lock() {
+                return mode.set_raw(false);
+            }
+            thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    pub fn is_raw(&self) -> bool {
+        self.cooked.is_some()
+    }
+
+    /// Does nothing if the terminal is gone.
+    pub fn set_raw(&mut self, is_raw: bool) {
+        let settings = match (is_raw, self.cooked.take()) {
+            (true, cooked) => {
+                self.cooked = cooked.or_else(|| tcgetattr(io::stdin()).ok());
+                let mut raw = self.cooked.clone();
+                raw.iter_mut().for_each(Termios::make_raw);
+                raw
+            }
+            (false, cooked) => cooked,
+        };
+        if let Some(settings) = settings {
+            let _ = tcsetattr(io::stdin(), OptionalActions::Now, &settings);
+        }
+    }
+}
+
+impl Drop for RestoreTerminal {
+    fn drop(&mut self) {
+        TerminalMode::restore();
+    }
 }

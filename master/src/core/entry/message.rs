@@ -116,8 +116,8 @@ impl<'a> LogRequest<'a> {
             | ToMaster::ChunkRequeued(..)
             | ToMaster::SignalChunk(..)
             | ToMaster::ChunkSignaled(..)
-            | ToMaster::SessionRequest(..)
-            | ToMaster::SessionReply(..)
+            | ToMaster::OpenStream(..)
+            | ToMaster::StreamOpened(..)
             | ToMaster::ExplainJob(..)
             | ToMaster::JobExplained(..)
             | ToMaster::OutputRead(..) => Err(RequestError::Rule(format!(

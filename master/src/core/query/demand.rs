@@ -1,4 +1,5 @@
-//! How many more workers the waiting jobs need from an allocator.
+//! How many more workers the waiting jobs need from an allocator, and which room they need from an
+//! executor.
 //!
 //! Only chunks that could start on a new worker count: not those that are held, wait for other
 //! jobs, or exceed a limit. A worker is not worth an allocation for less than a minute of work, so
@@ -9,7 +10,7 @@ use std::collections::BTreeMap;
 
 use wire::allocator::{AllocatorRecord, WorkerDemand};
 use wire::job::{JobDemand, JobShape, Misfit};
-use wire::query::{ListAllocators, Page};
+use wire::query::{FindWanted, ListAllocators, PAGE_ITEMS_MAX, Page, WantedWorkers};
 use wire::quota::LimitKind;
 use wire::record::NodeRecord;
 use wire::{AccountId, ChunkRange, Duration, ErrorCode, NodeState, Resources};
@@ -119,6 +120,42 @@ impl Core {
             registered: registered.collect(),
             too_long,
         })
+    }
+
+    /// The places among those of `find` that the waiting chunks of other accounts could use.
+    pub(super) fn wanted_workers(&self, asker: Asker, find: &FindWanted) -> WantedWorkers {
+        let held = self.held_by_accounts();
+        let mut waiting = Vec::new();
+        for job in self.state.jobs_live.iter().map(|job| &self.state.jobs[job]) {
+            let chunks = self.chunks_to_start(job, asker);
+            if job.owner != asker.by.account() && chunks > 0 {
+                waiting.push((job, job.shape(), chunks));
+            }
+        }
+
+        let mut workers = Vec::new();
+        let listed = find.workers.iter().take(PAGE_ITEMS_MAX as usize);
+        for node in listed.filter_map(|worker| self.state.nodes.get(worker)) {
+            let kind = node.kind();
+            let found = waiting.iter_mut().find(|(job, shape, chunks)| {
+                let need = shape.need_on(&kind, job.owner).resources;
+                *chunks > 0
+                    && self
+                        .demand_of(job, shape)
+                        .fits(node.facts(&kind, asker.wall))
+                    && self.count_within_quotas(job.owner, &need, &held) > 0
+            });
+            let Some((_, shape, chunks)) = found else {
+                continue;
+            };
+
+            // A chunk with several CPUs may need the room of all processes on a worker.
+            workers.push(node.node);
+            if shape.cpus_milli <= 1_000 && !shape.requirements.is_exclusive {
+                *chunks -= 1;
+            }
+        }
+        WantedWorkers { workers }
     }
 
     /// The registered workers that an allocator has started.

@@ -8,6 +8,7 @@ use ledger::{Kind, Name, SignedCommand};
 use wire::job::{JobPayment, JobSpec};
 use wire::query::AnyQuestion;
 use wire::record::NodeRecord;
+use wire::stream::StreamPurpose;
 use wire::{AccountId, Audience, JobId, Record, Role, Scope, ToMaster};
 
 use wire::change::{AccessChange, JobStep, NodeStep, PinStep};
@@ -65,9 +66,12 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         ToMaster::SignalChunk(signal, _) => {
             admit_to_chunk(state, sender, signal.job_uuid, "signal")
         }
-        ToMaster::SessionRequest(session, _) => {
-            admit_to_chunk(state, sender, session.job_uuid, "run commands beside")
+        ToMaster::OpenStream(_, body)
+            if StreamPurpose::from_record(body) == Ok(StreamPurpose::Output) =>
+        {
+            require(!is_worker, "a worker may not read the output of others")
         }
+        ToMaster::OpenStream(open, _) => admit_to_chunk(state, sender, open.job_uuid, "attach to"),
         ToMaster::WorkerStatus(status, _) if status.num_runs > 0 => require(
             sender.has_role(&[Role::Worker]),
             "only workers may send results",
@@ -81,7 +85,7 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         | ToMaster::OutputRead(..)
         | ToMaster::ChunkRequeued(..)
         | ToMaster::ChunkSignaled(..)
-        | ToMaster::SessionReply(..)
+        | ToMaster::StreamOpened(..)
         | ToMaster::JobExplained(..)
         | ToMaster::LoadBalancerHeartbeat(..) => require(
             !matches!(by, Caller::Account(_)),
@@ -206,6 +210,7 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
         | AnyQuestion::ListEvents(_)
         | AnyQuestion::ListAllocators(_)
         | AnyQuestion::GetDemand(_)
+        | AnyQuestion::FindWanted(_)
         | AnyQuestion::ListCachedJobs(_)
         | AnyQuestion::ListSecrets(_)
         | AnyQuestion::ListUsage(_)

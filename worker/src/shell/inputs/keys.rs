@@ -12,6 +12,7 @@ use wire::job::{
     FactorRows, JobCache, JobSpec, JobTable, MountKind, Project, TableFactor, equal_values_before,
 };
 use wire::result::Bundle;
+use wire::stream::ClientStdin;
 use wire::tree::{EntryState, Tree};
 use wire::variables::is_ours;
 use wire::view::{JobView, ViewOrigin};
@@ -166,6 +167,10 @@ impl Stager {
         );
 
         key.add("program", &[&job.program]);
+        // A run that has read such input has no key. One with empty input may have read it.
+        if inputs.client_stdin != ClientStdin::Unused {
+            key.add("unread standard input", &[]);
+        }
         if let Some(position) = inputs.stdin {
             key.add("standard input", &[&inputs.files[position as usize].path]);
         }

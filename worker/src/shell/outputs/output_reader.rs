@@ -62,7 +62,7 @@ impl OutputReader {
                 } in waiting
                 {
                     let empty = empty(&answer, node);
-                    let frame = match read_at(&path, offset, length) {
+                    let frame = match read_spool(&path, offset, length) {
                         Ok((written, bytes)) => OutputRead {
                             length: written,
                             ..answer
@@ -124,7 +124,7 @@ fn empty(answer: &OutputRead, node: NodeId) -> Vec<u8> {
 
 /// Returns the length of a spool file and its bytes from `offset` on. A program may replace the
 /// file: anything but a regular file counts as empty.
-fn read_at(path: &Path, offset: u64, length: u32) -> io::Result<(u64, Vec<u8>)> {
+pub(crate) fn read_spool(path: &Path, offset: u64, length: u32) -> io::Result<(u64, Vec<u8>)> {
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let file = File::options().read(true).custom_flags(flags).open(path)?;
     let metadata = file.metadata()?;
@@ -155,7 +155,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("stdout");
         std::fs::write(&path, "0123456789").expect("written");
-        let read = |offset, length| read_at(&path, offset, length).expect("readable");
+        let read = |offset, length| read_spool(&path, offset, length).expect("readable");
         assert_eq!(
             (read(0, 4), read(4, 100)),
             ((10, b"0123".to_vec()), (10, b"456789".to_vec()))
@@ -166,9 +166,9 @@ mod tests {
         );
         let link = dir.path().join("link");
         std::os::unix::fs::symlink("/etc/passwd", &link).expect("created");
-        read_at(&link, 0, 4).expect_err("a link is not followed");
+        read_spool(&link, 0, 4).expect_err("a link is not followed");
         assert_eq!(
-            read_at(Path::new("/dev/zero"), 0, 4).expect("it opens"),
+            read_spool(Path::new("/dev/zero"), 0, 4).expect("it opens"),
             (0, vec![])
         );
     }

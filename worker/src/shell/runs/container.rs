@@ -14,8 +14,8 @@ use image::cdi::ContainerEdits;
 use image::{BindMount, Container, Engine, Image, User, engine};
 use node::remove::remove_tree;
 use sandbox::{
-    Credentials, ENGINE_AWAY, NulByte, SLOT, StartError, StartProgram, TASKS_MAX, USER_FILES,
-    WORKER_EXECUTABLE, WORKER_NAME, c_path, c_string,
+    Connected, Credentials, ENGINE_AWAY, NulByte, SLOT, StartError, StartProgram, TASKS_MAX,
+    USER_FILES, WORKER_EXECUTABLE, WORKER_NAME, c_path, c_string,
 };
 use serde_json::Value;
 use wire::job::as_path;
@@ -103,6 +103,7 @@ impl UnpackedImage {
             mounts: &mounts,
             edits,
             denied_calls: &sandbox::denied_calls(),
+            has_terminal: start.has_terminal(),
         };
         let at = slot.join(CONTAINER);
         for path in OWN.iter().map(|name| slot.join(name)).chain(volumes) {
@@ -219,7 +220,7 @@ impl UnpackedImage {
             .and_then(Path::file_name)
             .unwrap_or_default()
             .to_string_lossy();
-        let has_input = start.stdin_files.is_some();
+        let has_input = start.stdin_files.is_some() || start.connected != Connected::Nothing;
         let request = container.request(
             &engine.image(&file),
             start.memory.unwrap_or(0),
@@ -256,7 +257,7 @@ impl UnpackedImage {
         variable: CString,
         slot: &Path,
     ) -> Result<StartProgram, ProgramError> {
-        let has_terminal = start.stdout.is_empty();
+        let has_terminal = start.has_terminal();
         let (file, host, container): (CString, CString, CString);
         let (program, own, directory) = match self.runtime.as_ref().map_err(NoRuntime::clone)? {
             ContainerRuntime::Crun(program) => {

@@ -7,6 +7,7 @@ use sandbox::overlay::remove_overlay;
 use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError, StartProgram};
 use wire::Duration;
 use wire::JobId;
+use wire::stream::SessionCommand;
 
 use super::chunk_run::{ChunkRun, working_directory};
 use super::container;
@@ -150,6 +151,25 @@ impl Shell {
             }
         }
         self.settle()
+    }
+
+    /// Starts a session command beside the program of a slot.
+    pub(crate) fn join(
+        &mut self,
+        index: SlotIndex,
+        session: u64,
+        command: &SessionCommand,
+    ) -> Result<(), Box<dyn std::error::Error>> {
+        let slot = self.runs.slots.at(index);
+        let current = slot.current.as_ref().expect("the slot has a run");
+        let start = self.runs.environment.join(
+            &current.run,
+            &self.directory,
+            (&slot.path, current.isolation),
+            current.image.as_deref(),
+            (session, command),
+        )?;
+        Ok(self.runs.slots.join(index, session, start)?)
     }
 
     /// Starts the slot's current run, or reports why it cannot be started.
@@ -353,6 +373,7 @@ impl Shell {
                     current.has_started = true;
                     current.bytes_being_copied = 0;
                     current.run.secrets.clear();
+                    self.serve_waiting_streams(slot, run);
                 }
                 Ok(())
             }
@@ -362,10 +383,21 @@ impl Shell {
                 usage,
                 memory_peak_bytes,
             }) => self.on_program_exited(slot, run, end, usage, memory_peak_bytes),
-            SlotEvent::Reported(SlotReport::Joined {
-                session, exit_code, ..
+            SlotEvent::Reported(SlotReport::Opened {
+                run,
+                session,
+                count,
             }) => {
-                self.runs.sessions.on_joined(session, exit_code);
+                let link = self.runs.slots.at(slot).link.as_mut();
+                let files = link.map(|link| link.take_files(count)).unwrap_or_default();
+                self.on_streams_opened(slot, run, session, files)
+            }
+            SlotEvent::Reported(SlotReport::Left {
+                run,
+                session,
+                exit_code,
+            }) => {
+                self.streams.on_session_ended(run, session, exit_code);
                 Ok(())
             }
             SlotEvent::Reported(SlotReport::Failed { run, error }) => {
@@ -571,6 +603,7 @@ impl Shell {
     }
 
     fn exited(&mut self, run: u64, end: RunEnd, usage: Usage) -> Result<(), ShellError> {
+        self.check_stdin(run);
         // A disturbance of the run may be pending.
         self.settle()?;
         self.step(Event::Exited {

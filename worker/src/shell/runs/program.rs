@@ -6,10 +6,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use sandbox::relocation::names_path;
-use sandbox::{CopyOrder, SLOT, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_path, c_string};
-use wire::SessionCommand;
+use sandbox::{
+    Connected, CopyOrder, SLOT, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_path, c_string,
+};
 use wire::job::{JobMount, JobSpec, STDIN_PATH, WORK_DIRECTORY, as_path, object_columns};
 use wire::limit::NAME_SIZE_MAX;
+use wire::stream::{ClientStdin, SessionCommand};
 use wire::view::JobView;
 
 use super::chunk_run::{ChunkRun, working_directory};
@@ -22,15 +24,6 @@ use crate::shell::directory::{Directory, place_of};
 
 /// `argv[0]` of a program without a name.
 const NAMELESS: &CStr = c"program";
-
-/// The standard streams of a command, as paths on the machine.
-#[derive(Debug, Default)]
-pub(crate) struct SessionStreams {
-    /// A pipe, or the terminal.
-    pub(crate) input: CString,
-    /// Standard output and error; empty for a terminal.
-    pub(crate) outputs: [CString; 2],
-}
 
 /// The slot that a program runs in.
 pub(crate) struct SlotPlace<'a> {
@@ -125,6 +118,12 @@ impl BaseEnvironment {
             stdin: stdin
                 .as_ref()
                 .map_or(Ok(c"/dev/null".into()), |(_, place)| c_string(&**place))?,
+            connected: match spec.inputs.client_stdin {
+                ClientStdin::Unused => Connected::Nothing,
+                ClientStdin::Withheld | ClientStdin::Pipe => Connected::Pipes,
+                ClientStdin::Terminal(size) => Connected::Terminal(size),
+                ClientStdin::Socket => Connected::Socket,
+            },
             stdin_files: stdin.map(|(files, _)| c_path(&files)).transpose()?,
             shown: if slot.isolation.has_sandbox() {
                 run.shown_directories(directory, slot.isolation)?
@@ -167,7 +166,6 @@ impl BaseEnvironment {
         slot: (&Path, Isolation),
         image: Option<&UnpackedImage>,
         (session, command): (u64, &SessionCommand),
-        streams: SessionStreams,
     ) -> Result<StartProgram, ProgramError> {
         let (path, isolation) = slot;
         let zg = isolation.zg_directory(path);
@@ -177,13 +175,12 @@ impl BaseEnvironment {
             .iter()
             .map(|word| c_string(&**word))
             .collect::<Result<Vec<_>, _>>()?;
-        let kind = c_string([b"TERM=", &command.terminal[..]].concat())?;
-        let [stdout, stderr] = streams.outputs;
+        let kind = c_string([b"TERM=", &command.terminal_type[..]].concat())?;
         let start = StartProgram {
             run: run.id,
-            stdin: streams.input,
-            stdout,
-            stderr,
+            connected: command
+                .terminal
+                .map_or(Connected::Pipes, Connected::Terminal),
             ..StartProgram::default()
         };
         if let Some(image) = image {
@@ -193,7 +190,10 @@ impl BaseEnvironment {
         let mut variables = self.variables(run, &zg, isolation, directory, None)?;
         variables.push(kind);
         let directory = c_path(&working_directory(run, &zg, None)?)?;
-        let program = words.first().cloned().ok_or(ProgramError::EmptyCommand)?;
+        let program = match words.first().ok_or(ProgramError::EmptyCommand)? {
+            name if name.as_bytes() == WORKER_NAME.as_bytes() => c_string(WORKER_EXECUTABLE)?,
+            name => name.clone(),
+        };
         let user = run.user.as_ref().map(|user| user.ids.clone());
         Ok(StartProgram {
             program,

@@ -5,7 +5,10 @@ use std::io::{self, Write};
 use clap::Args;
 use client::report::Failure;
 use client::selected::select_chunks;
-use client::{ChunkSelector, Connection, LoadedTable, OutputCursor, ReadError, ReadOutcome};
+use client::{
+    ChunkSelector, Connection, FollowedOutput, LoadedTable, OutputCursor, ReadError, ReadOutcome,
+    Streams,
+};
 use terminal::context::{CommandResult, Context};
 use terminal::job::survive_restarts;
 use terminal::output::eprint;
@@ -38,6 +41,7 @@ impl LogsCommand {
             connection.job(&selector.job)?
         };
 
+        let live = Streams::new(connection.cluster());
         let mut exit = 0;
         for job in connection.jobs_in(&found)? {
             let chunks = select_chunks(connection, &job, selector)?;
@@ -63,8 +67,11 @@ impl LogsCommand {
                 if options.follow || chunks.len() == 1 || chunk.state == ChunkState::Running {
                     let mut streams =
                         options.streams(table.as_ref(), job.array.number(chunk.chunk));
-                    let code =
-                        print_running(connection, &job, chunk, options.follow, &mut streams)?;
+                    let code = if options.follow {
+                        follow(connection, &live, &job, chunk.chunk, &mut streams)?
+                    } else {
+                        print_running(connection, &job, chunk.chunk, &mut streams)?
+                    };
                     exit = exit.max(code);
                     for PrintedStream { to, label, .. } in &mut streams {
                         label.finish(to).map_err(ReadError::Output)?;
@@ -163,53 +170,64 @@ fn print_stored(
     Ok(())
 }
 
-/// Prints the output so far, or with `follow` until the chunk ends. The streams take turns.
+/// Prints the output so far.
 fn print_running(
     connection: &mut Connection,
     job: &JobRecord,
-    chunk: &ChunkRecord,
-    follow: bool,
+    chunk: u32,
     streams: &mut [PrintedStream],
 ) -> CommandResult {
-    let number = job.array.number(chunk.chunk);
-    let mut open: Vec<_> = streams
-        .iter_mut()
-        .map(|it| (OutputCursor::new(job.job, chunk.chunk, it.stream, 0), it))
-        .collect();
-    let mut after = None;
-
-    while !open.is_empty() {
-        for (mut cursor, printed) in std::mem::take(&mut open) {
-            let mut to = printed.label.writer(&mut printed.to);
-            let outcome = if follow {
-                connection.read_new_output(&mut cursor, &mut to)?
-            } else {
-                connection.read_output(&mut cursor, false, &mut to)?
-            };
-            match outcome {
+    let number = job.array.number(chunk);
+    for PrintedStream { stream, to, label } in streams {
+        let mut cursor = OutputCursor::new(job.job, chunk, *stream, 0);
+        loop {
+            match connection.read_output(&mut cursor, &mut label.writer(to))? {
                 ReadOutcome::Changed { rerun } => {
-                    printed
-                        .label
-                        .finish(&mut printed.to)
-                        .map_err(ReadError::Output)?;
+                    label.finish(to).map_err(ReadError::Output)?;
                     wait::restart_output(&mut cursor, number, rerun);
                 }
-                ReadOutcome::Ended(_) => continue,
-                _ if follow => {}
                 ReadOutcome::NoAnswer => {
                     eprint(&format!(
                         "zg: chunk {number} is running, but its worker does not respond\n"
                     ));
                     return Ok(1);
                 }
-                ReadOutcome::Partial | ReadOutcome::UpToDate => continue,
+                ReadOutcome::Ended(_) | ReadOutcome::Partial | ReadOutcome::UpToDate => break,
             }
-            open.push((cursor, printed));
-        }
-
-        if let Some((cursor, _)) = open.first() {
-            after = Some(connection.wait_for_output(cursor, after)?);
         }
     }
     Ok(0)
+}
+
+/// Prints the output until the chunk ends.
+fn follow(
+    connection: &mut Connection,
+    streams: &Streams,
+    job: &JobRecord,
+    chunk: u32,
+    printed: &mut [PrintedStream],
+) -> CommandResult {
+    let cursor_of = |it: &PrintedStream| OutputCursor::new(job.job, chunk, it.stream, 0);
+    let mut cursors: Vec<_> = printed.iter().map(cursor_of).collect();
+
+    loop {
+        let mut writers: Vec<_> = printed
+            .iter_mut()
+            .map(|it| it.label.writer(&mut it.to))
+            .collect();
+        let mut outputs = Vec::new();
+        for (cursor, to) in cursors.iter_mut().zip(&mut writers) {
+            outputs.push(FollowedOutput { cursor, to });
+        }
+
+        let (ReadOutcome::Changed { rerun }, position) =
+            connection.follow_output(streams, &mut outputs)?
+        else {
+            return Ok(0);
+        };
+        drop(writers);
+        let PrintedStream { to, label, .. } = &mut printed[position];
+        label.finish(to).map_err(ReadError::Output)?;
+        wait::restart_output(&mut cursors[position], job.array.number(chunk), rerun);
+    }
 }

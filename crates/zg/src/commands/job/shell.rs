@@ -1,39 +1,41 @@
-//! `zg job shell`: a shell in a running chunk, or in the files of a chunk that has ended.
+//! `zg job shell`: a shell in a running chunk, or in the place of a chunk that has ended.
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal, Read, Write};
+use std::io;
 use std::os::unix::ffi::OsStringExt;
-use std::os::unix::process::ExitStatusExt;
-use std::process::{Command, ExitStatus};
-use std::sync::mpsc::{self, RecvTimeoutError, SyncSender, TrySendError};
-use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::thread;
 
 use clap::Args;
-use client::escape::quoted;
+use client::escape::printable;
+use client::records::RecordSocket;
 use client::report::Failure;
 use client::selected::select_chunks;
 use client::{
-    ChunkSelector, ClientError, Connection, Fetched, RemainsChoice, ResultPages, ResultSelector,
-    Session, SessionState,
+    ChunkSelector, Connection, GraphDraft, Opened, ReadError, RemainsChoice, ResultEntry,
+    ResultPages, ResultSelector, Streams,
 };
+use submit::draft::PreparedJobs;
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use wire::record::{ChunkRecord, JobRecord};
-use wire::{ChunkState, ErrorCode, OutputStream, SessionCommand};
+use wire::stream::{SessionCommand, StreamPurpose};
+use wire::{ChunkState, Duration, ErrorCode};
 
-use crate::ui::screen::{stty, terminal_size};
+use crate::commands::run::PreparedRun;
+use crate::commands::shell::shell_command;
+use crate::ui::screen::{
+    RestoreTerminal, TerminalMode, is_interactive, terminal_size, terminal_type,
+};
+use crate::ui::session::{receive_output, send_input, send_keys};
 
-/// Time between two requests: short after input, longer while nothing happens.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// How often the size of the terminal is read.
-const SIZE_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which signals are checked while a session runs.
+const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Open a shell in a running chunk, or in the files of a chunk that has ended
+/// Open a shell in a running chunk, or in the place of a chunk that has ended
 ///
 /// For a running chunk, the shell has the program's files, environment and permissions, whichever
-/// machine it runs on. Otherwise the shell starts on this machine, in a copy of the chunk's files.
+/// machine it runs on. Otherwise it is a new job on a worker, with the chunk's inputs and variables,
+/// and the files that the chunk has left.
 #[derive(Args)]
 pub struct ShellCommand {
     /// A chunk, e.g. 36.1
@@ -48,14 +50,9 @@ pub struct ShellCommand {
 
 impl ShellCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
-        let connection = &mut context.connect()?;
-        let output = &context.output;
-        let selector = &self.chunk;
-        let attempt = self.attempt;
-        let command = &self.command;
-
-        let job = connection.job(&selector.job)?;
-        let chunks = select_chunks(connection, &job, selector)?;
+        let mut connection = context.connect()?;
+        let job = connection.job(&self.chunk.job)?;
+        let chunks = select_chunks(&mut connection, &job, &self.chunk)?;
         let [chunk] = &chunks[..] else {
             let message = format!(
                 "job {} has {} chunks, but a shell needs exactly one",
@@ -69,29 +66,27 @@ impl ShellCommand {
             )));
         };
 
+        let mut words: Vec<Vec<u8>> = self.command.into_iter().map(OsString::into_vec).collect();
+        if words.is_empty() {
+            words = shell_command().map(Into::into).into();
+        }
+
         // A chunk listed as waiting may have started since its worker's last report.
         let may_run = matches!(chunk.state, ChunkState::Waiting | ChunkState::Running);
         if may_run
-            && attempt.is_none_or(|attempt| attempt == chunk.attempt)
-            && let Some(code) = beside_program(connection, &job, chunk, command)?
+            && self.attempt.is_none_or(|attempt| attempt == chunk.attempt)
+            && let Some(code) = beside_program(&mut connection, &job, chunk, words.clone())?
         {
             return Ok(code);
         }
-
-        let status = in_remains(connection, output, &job, chunk, attempt, command)?;
-        Ok(status
-            .code()
-            .or(status.signal().map(|signal| 128 + signal))
-            .unwrap_or(1) as u8)
-    }
-}
-
-/// Returns `command`, or a shell if `command` is empty.
-fn with_shell(command: &[OsString]) -> Vec<OsString> {
-    match command {
-        [] if io::stdin().is_terminal() => vec!["/bin/sh".into(), "-i".into()],
-        [] => vec!["/bin/sh".into()],
-        command => command.to_vec(),
+        in_place_of_chunk(
+            connection,
+            &context.output,
+            &job,
+            chunk,
+            self.attempt,
+            words,
+        )
     }
 }
 
@@ -101,268 +96,123 @@ fn beside_program(
     connection: &mut Connection,
     job: &JobRecord,
     chunk: &ChunkRecord,
-    command: &[OsString],
+    words: Vec<Vec<u8>>,
 ) -> Result<Option<u8>, Failure> {
-    let terminal = RawTerminal::new();
-    let words = with_shell(command)
-        .into_iter()
-        .map(OsString::into_vec)
-        .collect();
-    let kind = std::env::var_os("TERM")
-        .unwrap_or_else(|| "dumb".into())
-        .into_vec();
-    let size = terminal.as_ref().map(|_| terminal_size());
-    let mut session = Session::new(
-        job.job,
-        chunk.chunk,
-        SessionCommand {
-            terminal: kind,
-            words,
-        },
-        size,
-    );
+    let command = SessionCommand {
+        terminal_type: terminal_type(),
+        terminal: is_interactive().then(terminal_size),
+        words,
+    };
+    let streams = Streams::new(connection.cluster());
+    let socket = match streams.open(job.job, chunk.chunk, StreamPurpose::Session(command))? {
+        Opened::Stream(stream) => RecordSocket::new(stream.socket),
+        Opened::Over if connection.chunk_at(job.job, chunk.chunk)?.state == ChunkState::Running => {
+            let message = "the worker takes no further command for this chunk";
+            return Err(Failure::new(ErrorCode::Busy, message));
+        }
+        Opened::NotRunning | Opened::Over => return Ok(None),
+    };
 
     connection.catch_signals();
-    let ended = converse(connection, &mut session, terminal.as_ref());
-    drop(terminal);
-    connection.ignore_signals();
-    connection.end_session(&session);
-    ended
+    node::signal::stop_on_hangup();
+    let ended = converse(connection, socket);
+    streams.close();
+
+    let message = "the command was killed: its chunk has ended, or this client was out of reach";
+    match ended {
+        Ok(Some(code)) => Ok(Some(code)),
+        Ok(None) => Err(Failure::new(ErrorCode::SessionLost, message)),
+        Err(ReadError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
+            node::signal::end_by_broken_pipe()
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
-/// Relays input and output until the command ends. Returns its exit code, or `None` if the chunk is
-/// not running.
-fn converse(
-    connection: &mut Connection,
-    session: &mut Session,
-    terminal: Option<&RawTerminal>,
-) -> Result<Option<u8>, Failure> {
-    let (typed, input) = mpsc::sync_channel(1);
-    // This thread ends with the process if its read never returns.
+/// Passes input and output until the command ends, or a signal arrives.
+fn converse(connection: &Connection, socket: RecordSocket) -> Result<Option<u8>, ReadError> {
+    let has_terminal = is_interactive();
+    let _restore = RestoreTerminal;
+    TerminalMode::lock().set_raw(has_terminal);
+
+    // These threads end with the process if they block.
+    let sender = socket.clone();
     thread::spawn(move || {
-        let mut bytes = [0; 4096];
-        while let Ok(length @ 1..) = io::stdin().read(&mut bytes) {
-            if typed.send(bytes[..length].to_vec()).is_err() {
-                return;
-            }
+        if has_terminal {
+            send_keys(&sender);
+        } else {
+            send_input(io::stdin(), &sender);
         }
     });
+    let (ended, has_ended) = node::channel::unbounded();
+    thread::spawn(move || ended.send(receive_output(&socket, io::stdout(), io::stderr())));
 
-    let mut outputs = vec![StreamPrinter::new(OutputStream::Output, io::stdout())];
-    if terminal.is_none() {
-        outputs.push(StreamPrinter::new(OutputStream::Error, io::stderr()));
-    }
-
-    let clock = connection.clock();
-    let mut sized_at = clock.now();
-    let mut pause = PAUSE_MIN;
     loop {
-        if session.input.is_empty() && !session.is_input_complete {
-            match input.recv_timeout(pause) {
-                Ok(bytes) => session.input = bytes,
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => session.is_input_complete = true,
-            }
-        } else {
-            thread::sleep(pause);
+        connection.check_signals()?;
+        if let Ok(outcome) = has_ended.recv_timeout(SIGNAL_INTERVAL) {
+            return outcome.map_err(ReadError::Output);
         }
-        if terminal.is_some() && clock.now().since(sized_at) > SIZE_INTERVAL {
-            session.terminal = Some(terminal_size());
-            sized_at = clock.now();
-        }
-
-        let is_busy = !session.input.is_empty();
-        let mut has_output = false;
-        for output in &mut outputs {
-            // While the output's reader is stalled, the request only keeps the session alive.
-            let room = if output.has_room() { usize::MAX } else { 0 };
-            let (bytes, state) = connection.converse(session, output.stream, room)?;
-            has_output |= !bytes.is_empty();
-            output.print(bytes)?;
-            match state {
-                SessionState::Running => {}
-                SessionState::Ended(code) => output.ended = Some(code),
-                SessionState::NotRunning => return Ok(None),
-                SessionState::Lost => {
-                    outputs.into_iter().for_each(StreamPrinter::finish);
-                    let message = "the command was killed: its chunk has ended, or this client was suspended for a minute";
-                    return Err(Failure::new(ErrorCode::SessionLost, message));
-                }
-            }
-        }
-
-        if let Some(code) = outputs[0]
-            .ended
-            .filter(|_| outputs.iter().all(|output| output.ended.is_some()))
-        {
-            outputs.into_iter().for_each(StreamPrinter::finish);
-            return Ok(Some(code));
-        }
-        pause = match (has_output, is_busy) {
-            (true, _) => Duration::ZERO,
-            (false, true) => PAUSE_MIN,
-            (false, false) => (pause * 2).min(PAUSE_MAX),
-        };
     }
 }
 
-/// Prints a stream on a thread of its own, because the reader may pause.
-struct StreamPrinter {
-    stream: OutputStream,
-    printed: Option<SyncSender<Vec<u8>>>,
-    thread: Option<JoinHandle<()>>,
-    /// Output that the thread has no room for yet.
-    held: Vec<u8>,
-    ended: Option<u8>,
-}
-
-impl StreamPrinter {
-    fn new(stream: OutputStream, mut to: impl Write + Send + 'static) -> Self {
-        let (printed, bytes) = mpsc::sync_channel::<Vec<u8>>(1);
-        let thread = thread::spawn(move || {
-            let mut bytes = bytes.into_iter();
-            while bytes
-                .next()
-                .is_some_and(|bytes| to.write_all(&bytes).and_then(|()| to.flush()).is_ok())
-            {
-            }
-        });
-        Self {
-            stream,
-            printed: Some(printed),
-            thread: Some(thread),
-            held: Vec::new(),
-            ended: None,
-        }
-    }
-
-    fn has_room(&mut self) -> bool {
-        // The next `print` reports any error.
-        let _ = self.print(Vec::new());
-        self.held.is_empty()
-    }
-
-    fn print(&mut self, bytes: Vec<u8>) -> Result<(), Failure> {
-        self.held.extend(bytes);
-        if self.held.is_empty() {
-            return Ok(());
-        }
-        let printed = self.printed.as_ref().expect("it is open until the end");
-        match printed.try_send(std::mem::take(&mut self.held)) {
-            Ok(()) => Ok(()),
-            Err(TrySendError::Full(held)) => {
-                self.held = held;
-                Ok(())
-            }
-            Err(TrySendError::Disconnected(_)) => Err(Failure::new(
-                ErrorCode::System,
-                "cannot write the output of the command: its reader has closed the pipe",
-            )),
-        }
-    }
-
-    /// Waits until everything is printed.
-    fn finish(mut self) {
-        // If the reader is gone, the rest is lost.
-        let printed = self.printed.take().expect("it is open until the end");
-        let _ = printed.send(std::mem::take(&mut self.held));
-        drop(printed);
-        let _ = self.thread.take().map(JoinHandle::join);
-    }
-}
-
-/// The user's terminal in raw mode. Dropping this restores its settings.
-struct RawTerminal {
-    settings: String,
-}
-
-impl RawTerminal {
-    /// `None` if standard input and output are not both a terminal.
-    fn new() -> Option<Self> {
-        let is_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
-        let settings = stty(&["-g"]).filter(|_| is_terminal)?;
-        stty(&["raw", "-echo"])?;
-        Some(Self { settings })
-    }
-}
-
-impl Drop for RawTerminal {
-    fn drop(&mut self) {
-        stty(&[&self.settings]);
-    }
-}
-
-/// Runs a command in a temporary copy of an attempt's files.
-fn in_remains(
-    connection: &mut Connection,
+/// Runs a command as a new job with the inputs and variables of a chunk, and the files of an attempt.
+fn in_place_of_chunk(
+    mut connection: Connection,
     output: &Output,
     job: &JobRecord,
     chunk: &ChunkRecord,
     attempt: Option<u32>,
-    command: &[OsString],
-) -> Result<ExitStatus, Failure> {
-    let number = job.array.number(chunk.chunk);
-    let selector: ResultSelector = format!("{}.{number}", job.number)
-        .parse()
-        .expect("numbers select a chunk");
-    let mut pages = ResultPages::new(job, &selector, RemainsChoice::Attempt(attempt))
-        .expect("the chunk exists");
-
-    let failed = |error: std::io::Error| {
-        Failure::new(ErrorCode::System, format!("cannot start a shell: {error}"))
-    };
-    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-    let directory = tempfile::Builder::new()
-        .permissions(private)
-        .prefix(&format!("zg-{}.{number}-", job.number))
-        .tempdir()
-        .map_err(failed)?;
-
-    let mut fetched = Fetched::default();
-    while let Some(page) = pages.next(connection)? {
-        let root = content::DirectoryHandle::open(directory.path());
-        let root = root.map_err(|error| ClientError::local(directory.path().display(), error))?;
-        connection.fetch_results(
-            &page,
-            &root,
-            &mut client::Destination::default(),
-            &mut fetched,
-        )?;
-    }
-
-    if fetched.files == 0 && chunk.state == ChunkState::Waiting && attempt.is_none() {
-        let message = format!("chunk {}.{number} has not started", job.number);
+    words: Vec<Vec<u8>>,
+) -> CommandResult {
+    let name = format!("{}.{}", job.number, job.array.number(chunk.chunk));
+    let remains = list_remains(&mut connection, output, job, &name, attempt)?;
+    if remains.is_empty() && chunk.state == ChunkState::Waiting && attempt.is_none() {
+        let message = format!("chunk {name} has not started");
         return Err(Failure::new(ErrorCode::NotStarted, message)
             .hint(format!("See: zg job info {}", job.number)));
     }
-    if let Some(attempt) = attempt.filter(|_| fetched.files == 0) {
-        let message = format!(
-            "attempt {attempt} of chunk {}.{number} left no files",
-            job.number
+    if let Some(attempt) = attempt.filter(|_| remains.is_empty()) {
+        let message = format!("attempt {attempt} of chunk {name} left no files");
+        return Err(
+            Failure::new(ErrorCode::NotFound, message).hint(format!("See: zg chunk info {name}"))
         );
-        return Err(Failure::new(ErrorCode::NotFound, message)
-            .hint(format!("See: zg chunk info {}.{number}", job.number)));
     }
-    if let Some(damaged) = pages.damaged.iter().chain(&fetched.failed).next() {
+
+    let (draft, left_out) = connection.job_in_place_of(job, chunk.chunk, words, remains)?;
+    if let Some(first) = left_out.first() {
+        output.note(&format!(
+            "zg: the shell lacks {} of the files that the chunk has left, such as {}. See: zg ls {name}",
+            left_out.len(),
+            printable(&first.entry.name)
+        ));
+    }
+
+    let prepared = PreparedJobs {
+        tables: vec![connection.load_table(&draft)?],
+        graph: GraphDraft::new(Vec::new(), vec![draft]),
+        notes: Vec::new(),
+        imports: Vec::new(),
+    };
+    PreparedRun::with_pty(is_interactive()).execute(connection, output, prepared)
+}
+
+fn list_remains(
+    connection: &mut Connection,
+    output: &Output,
+    job: &JobRecord,
+    chunk: &str,
+    attempt: Option<u32>,
+) -> Result<Vec<ResultEntry>, Failure> {
+    let selector: ResultSelector = chunk.parse().expect("numbers select a chunk");
+    let mut pages = ResultPages::new(job, &selector, RemainsChoice::Attempt(attempt))
+        .expect("the chunk exists");
+
+    let mut remains = Vec::new();
+    while let Some(page) = pages.next(connection)? {
+        remains.extend(page);
+    }
+    if let Some(damaged) = pages.damaged.first() {
         output.note(&format!("zg: some files are missing: {damaged}"));
     }
-
-    let place = quoted(directory.path());
-    output.note(&format!(
-        "zg: {place} is a copy of the chunk's files. It is deleted when this shell ends"
-    ));
-
-    let command = with_shell(command);
-    let mut shell = Command::new(&command[0]);
-    shell.args(&command[1..]).current_dir(directory.path());
-    shell.envs([
-        ("ZG_JOB_NUMBER", job.number.to_string()),
-        ("ZG_CHUNK", number.to_string()),
-    ]);
-    shell.status().map_err(|error| {
-        Failure::new(
-            ErrorCode::System,
-            format!("cannot run {}: {error}", command[0].display()),
-        )
-    })
+    Ok(remains)
 }

@@ -1,17 +1,21 @@
 //! `zg run`: submits a job or a graph, prints its output, and exits as it does.
 
-mod unread;
+pub mod attachment;
+mod forward;
 
 use std::io::{self, IsTerminal};
 
 use clap::Args;
 use client::report::Failure;
-use client::{Connection, JobDraft, JobRequest, LoadedTable, Submitted};
+use client::{
+    ClientError, Connection, JobDraft, JobRequest, LoadedTable, ReadError, Streams, Submitted,
+};
+use slurm::TaskInput;
 use submit::draft::{Defaults, PreparedJobs};
 use terminal::context::{CommandResult, Context};
 use terminal::job::survive_restarts;
 use terminal::output::Output;
-use wire::{ErrorCode, JobId, JobState};
+use wire::{ErrorCode, JobState};
 
 use super::submit::agreement::{AgreementOption, OpenAgreement, check_served};
 use super::submit::attend::{self, Attendance, HEADING};
@@ -21,32 +25,40 @@ use crate::ui::printer::{self, PrintOptions, Printer};
 use crate::ui::progress;
 use crate::ui::progress::JobSummary;
 use crate::ui::questions::{self, WithoutTerminal};
+use crate::ui::screen::{RestoreTerminal, TerminalMode};
 use crate::ui::wait::{note_reuse, wait_for_transfers};
+use attachment::{AttachOptions, Interruption};
 
 pub const EXAMPLES: &str = "\
 Examples:
   zg run -- hostname
   zg run --array 1-10 -- sh -c 'echo chunk $ZG_CHUNK'
   zg run --get . -- python train.py
+  seq 5 | zg run -- wc -l
+  zg run --pty -- python -m pdb train.py
   zg run --each-file '*.csv' --keep-order -- wc -l {file}
   zg run --each-file 'clips/*.avi' --get . --merge -- ffmpeg -i {file} {file.stem}.mp4";
 
 /// Submit a job, stream its output, and exit with its exit code
 ///
 /// The output of a single chunk is printed as it is written. If there are several chunks, the
-/// output of each is printed when it ends; --label shows which chunk wrote a line. Ctrl-C cancels
-/// the job.
+/// output of each is printed when it ends; --label shows which chunk wrote a line.
+///
+/// A single chunk gets piped or redirected input, and Ctrl-C as SIGINT. A second Ctrl-C cancels the
+/// job. With several chunks, the first one does.
 #[derive(Args)]
 #[command(after_help = EXAMPLES, mut_args = help::shorten)]
 #[command(mut_arg("wait", |wait| wait.hide(true)), mut_arg("follow", |follow| follow.hide(true)))]
 pub struct RunCommand {
     #[command(flatten)]
-    job: JobCommandLine,
+    pub job: JobCommandLine,
     #[command(flatten)]
     agreement: AgreementOption,
     // `--wait` and `--follow` are implied.
     #[command(flatten)]
     attendance: Attendance,
+    #[command(flatten)]
+    pub attach: AttachOptions,
     /// Exit with 0 even if a chunk failed
     #[arg(long, help_heading = HEADING)]
     ignore_failures: bool,
@@ -65,7 +77,6 @@ impl RunCommand {
 
     fn run(mut self, context: &Context, defaults: Defaults) -> CommandResult {
         let mut connection = context.connect()?;
-        let output = &context.output;
 
         let agreement = self.agreement.open(&mut connection)?;
         let job_defaults = if agreement.is_some() {
@@ -73,16 +84,57 @@ impl RunCommand {
         } else {
             defaults
         };
+        let prepared = self
+            .job
+            .prepare(&mut connection, job_defaults, &context.output)?;
+
+        let run = PreparedRun {
+            attendance: self.attendance,
+            attach: self.attach,
+            ignore_failures: self.ignore_failures,
+            agreement,
+            may_summarize: defaults == Defaults::AttendedView,
+        };
+        run.execute(connection, &context.output, prepared)
+    }
+}
+
+/// What `zg run` does with jobs whose files are stored.
+#[derive(Default)]
+pub struct PreparedRun {
+    attendance: Attendance,
+    attach: AttachOptions,
+    ignore_failures: bool,
+    agreement: Option<OpenAgreement>,
+    may_summarize: bool,
+}
+
+impl PreparedRun {
+    /// With a terminal for the program, if `pty` is true.
+    pub fn with_pty(pty: bool) -> Self {
+        let mut run = Self::default();
+        run.attach.pty = pty;
+        run
+    }
+
+    pub fn execute(
+        self,
+        mut connection: Connection,
+        output: &Output,
+        prepared: PreparedJobs,
+    ) -> CommandResult {
         let PreparedJobs {
-            graph,
+            mut graph,
             tables,
             imports,
             ..
-        } = self.job.prepare(&mut connection, job_defaults, output)?;
+        } = prepared;
+        let agreement = &self.agreement;
+        let attachment = self.attach.prepare(&mut graph, output)?;
         self.attendance.check_jobs(&graph)?;
 
         connection.catch_signals();
-        let submitted = match &agreement {
+        let submitted = match agreement {
             Some(agreement) => agreement.submit(&mut connection, &graph)?,
             None => connection.submit_graph(&graph)?,
         };
@@ -100,8 +152,10 @@ impl RunCommand {
             .submit_puts(&mut connection, output, submitted, &graph.jobs)?;
         let is_cached = graph.jobs.iter().any(|job| job.spec.cache.is_some());
         survive_restarts(&mut connection, output, number);
-        let has_stdin = graph.jobs.iter().any(|job| job.spec.inputs.stdin.is_some());
-        let is_note_settled = has_stdin || note_unread(output);
+        let streams = Streams::new(connection.cluster());
+        let _restore = RestoreTerminal;
+        let _connections = attachment.start(&streams, submitted.job);
+        let interruption = Interruption::of(&graph.jobs);
 
         let jobs = attend::numbered(submitted, graph.jobs, tables);
         let own = jobs.iter().map(|(job, ..)| job);
@@ -112,24 +166,21 @@ impl RunCommand {
             .map(|job| job.job)
             .collect();
 
-        let mut printed = print_jobs(
-            &mut connection,
+        let printing = JobPrinting {
             output,
-            jobs,
-            self.attendance.printing,
-            number,
-            &ids,
-            agreement.as_ref(),
-        )?;
-        let shows_summary =
-            !is_graph && defaults == Defaults::AttendedView && progress::is_shown(output);
+            streams: &streams,
+            options: self.attendance.printing,
+            agreement: agreement.as_ref(),
+            interruption,
+        };
+        let printed = printing.print(&mut connection, jobs);
+        let mut printed = printed
+            .unwrap_or_else(|error| Err(printer::stop(&mut connection, error, number, &ids)))?;
+        TerminalMode::restore();
+
+        let shows_summary = !is_graph && self.may_summarize && progress::is_shown(output);
         if !shows_summary {
             printed.summary = None;
-        }
-
-        // Data may have arrived in the pipe after the first check.
-        if !is_note_settled {
-            note_unread(output);
         }
 
         let mut missing = 0;
@@ -174,7 +225,13 @@ impl RunCommand {
 }
 
 /// Runs a job like `zg run`, with only the files and variables that the request names.
-pub fn run_request(context: &Context, mut request: JobRequest) -> CommandResult {
+pub fn run_request(context: &Context, mut request: JobRequest, input: TaskInput) -> CommandResult {
+    let attach = AttachOptions {
+        pty: input == TaskInput::Terminal,
+        ignores_stdin: input == TaskInput::Nothing,
+        forward: Vec::new(),
+    };
+
     let command = std::mem::take(&mut request.command);
     let job = JobCommandLine {
         command,
@@ -187,6 +244,7 @@ pub fn run_request(context: &Context, mut request: JobRequest) -> CommandResult 
         job,
         agreement: AgreementOption::default(),
         attendance: Attendance::default(),
+        attach,
         ignore_failures: false,
     }
     .run(context, Defaults::Nothing)
@@ -230,49 +288,63 @@ impl Printed {
     }
 }
 
-/// Prints the output of the jobs of submission `number`, one after the other. Ctrl-C cancels `ids`.
-/// Fails if the `agreement` ends before its job.
-fn print_jobs(
-    connection: &mut Connection,
-    output: &Output,
-    jobs: Vec<(Submitted, JobDraft, LoadedTable)>,
+/// How the output of the jobs is printed.
+struct JobPrinting<'a> {
+    output: &'a Output,
+    streams: &'a Streams,
     options: PrintOptions,
-    number: u64,
-    ids: &[JobId],
-    agreement: Option<&OpenAgreement>,
-) -> Result<Printed, Failure> {
-    let exit_max = if jobs.len() > 1 { 1 } else { u8::MAX };
-
-    let mut printed = Printed::default();
-    for (job, draft, table) in jobs {
-        let mut printer = Printer::new(connection, job, draft, table, output, options)?;
-        let mut served = Ok(());
-        let outcome = printer.print_while(|connection| {
-            served = agreement.map_or(Ok(()), |open| check_served(connection, &open.address, job));
-            served.is_ok()
-        });
-        if let Err(error) = outcome {
-            drop(printer);
-            return Err(printer::stop(connection, error, number, ids));
-        }
-        served?;
-
-        printed.unfinished += u64::from(printer.unfinished);
-        printed.chunk_count += u64::from(printer.chunk_count);
-        printed.exit = printed.exit.max(printer.exit.min(exit_max));
-        printed.reason = printed.reason.or(printer.reason);
-        printed.summary = Some((printer.summary, printer.table));
-    }
-    Ok(printed)
+    agreement: Option<&'a OpenAgreement>,
+    interruption: Option<Interruption>,
 }
 
-/// Prints a note if standard input has data that the program does not get. Returns true if so.
-fn note_unread(output: &Output) -> bool {
-    let has_data = unread::has_data();
-    if has_data {
-        output.note("zg: standard input is not passed to the program; to pass it, add --stdin -");
+impl JobPrinting<'_> {
+    /// Prints the output of the jobs, one after the other. The inner result fails if the agreement
+    /// ends before its job.
+    fn print(
+        &self,
+        connection: &mut Connection,
+        jobs: Vec<(Submitted, JobDraft, LoadedTable)>,
+    ) -> Result<Result<Printed, Failure>, ReadError> {
+        let exit_max = if jobs.len() > 1 { 1 } else { u8::MAX };
+
+        let mut printed = Printed::default();
+        for (job, draft, table) in jobs {
+            let mut printer = Printer::new(
+                connection,
+                self.streams,
+                job,
+                draft,
+                table,
+                self.output,
+                self.options,
+            )?;
+            let mut served = Ok(());
+            let outcome = printer.print_while(|connection| {
+                served = self
+                    .agreement
+                    .map_or(Ok(()), |open| check_served(connection, &open.address, job));
+                served.is_ok()
+            });
+            match (outcome, self.interruption) {
+                (Err(ReadError::Client(ClientError::Interrupted)), Some(interruption))
+                    if node::signal::take_interrupt() =>
+                {
+                    interruption.pass_on(&mut printer)?;
+                }
+                (outcome, _) => outcome?,
+            }
+            if let Err(failure) = served {
+                return Ok(Err(failure));
+            }
+
+            printed.unfinished += u64::from(printer.unfinished);
+            printed.chunk_count += u64::from(printer.chunk_count);
+            printed.exit = printed.exit.max(printer.exit.min(exit_max));
+            printed.reason = printed.reason.or(printer.reason);
+            printed.summary = Some((printer.summary, printer.table));
+        }
+        Ok(Ok(printed))
     }
-    has_data
 }
 
 fn note_submitted(output: &Output, submitted: Submitted, is_graph: bool) {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use client::report::Failure;
 use client::request::{COMMON, Text};
-use client::{Connection, GraphDraft, JobDraft, LoadedTable, ReadError, Submitted};
+use client::{Connection, GraphDraft, JobDraft, LoadedTable, ReadError, Streams, Submitted};
 use serde_json::json;
 use submit::draft::PreparedJobs;
 use submit::local::refuse_url;
@@ -167,11 +167,20 @@ impl Attendance {
             questions::attend(connection.cluster(), ids, WithoutTerminal::Wait);
         }
         survive_restarts(connection, output, submitted.number);
+        let streams = Streams::new(connection.cluster());
         for (job, draft, table) in numbered(submitted, jobs, tables)
             .into_iter()
             .filter(|_| self.follow)
         {
-            let mut printer = Printer::new(connection, job, draft, table, output, self.printing)?;
+            let mut printer = Printer::new(
+                connection,
+                &streams,
+                job,
+                draft,
+                table,
+                output,
+                self.printing,
+            )?;
             let mut served = Ok(());
             let printed = printer.print_while(|connection| {
                 served =

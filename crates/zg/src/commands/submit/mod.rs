@@ -10,6 +10,7 @@ use submit::draft::Defaults;
 use terminal::context::{CommandResult, Context};
 
 use crate::help;
+use crate::ui::stdin;
 use agreement::{AgreementOption, OpenAgreement};
 use attend::Attendance;
 use command_line::JobCommandLine;
@@ -52,7 +53,7 @@ impl SubmitCommand {
         } else {
             Defaults::View
         };
-        let prepared = self
+        let mut prepared = self
             .job
             .prepare(&mut connection, defaults, &context.output)?;
 
@@ -70,6 +71,7 @@ impl SubmitCommand {
             return Ok(0);
         }
 
+        stdin::withhold(&mut prepared.graph);
         self.attendance.check_jobs(&prepared.graph)?;
         let submitted = match &agreement {
             Some(agreement) => agreement.submit(&mut connection, &prepared.graph)?,

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use submit::resume;
 use wire::job::{CHUNK_FILES_PATH, Input, ROOT_PATH, STDIN_PATH, TABLE_PATH, TableRow};
 use wire::record::JobRecord;
+use wire::stream::ClientStdin;
 use wire::{ChunkState, FileId};
 
 /// Why a chunk ran.
@@ -281,6 +282,11 @@ fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
             "the path of the program",
         ),
         (before.host != now.host, "the sandbox"),
+        (
+            (before.inputs.client_stdin == ClientStdin::Unused)
+                != (now.inputs.client_stdin == ClientStdin::Unused),
+            "whether zg had standard input",
+        ),
         (has_count, "the size of the array"),
     ];
 

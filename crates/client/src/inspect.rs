@@ -1,0 +1,104 @@
+//! Builds a job that runs another command in the place of a chunk that has ended: with the chunk's
+//! inputs and variables, and the files that it has left.
+
+use wire::EntryKind;
+use wire::job::{RetryPolicy, STDIN_PATH, as_path};
+use wire::limit::INPUTS_MAX;
+use wire::record::JobRecord;
+use wire::stream::ClientStdin;
+
+use crate::{ClientError, Connection, JobDraft, Rerun, ResultEntry};
+
+/// Replaces the entry point of an image.
+const IMAGE_PROGRAM: &[u8] = b"#!/bin/sh\nexec \"$@\"\n";
+
+impl Connection {
+    /// Returns the job, and those of `remains` that cannot be put into its working directory.
+    pub fn job_in_place_of(
+        &mut self,
+        job: &JobRecord,
+        chunk: u32,
+        command: Vec<Vec<u8>>,
+        remains: Vec<ResultEntry>,
+    ) -> Result<(JobDraft, Vec<ResultEntry>), ClientError> {
+        let mut draft = self
+            .again(job, Rerun::Only(&[chunk]), false)?
+            .jobs
+            .swap_remove(0);
+        let number = job.array.number(chunk);
+        draft.spec.name = format!("shell for {}.{number}", job.number).into();
+        replace_command(&mut draft, command);
+
+        let mut left_out = Vec::new();
+        for result in remains {
+            match result.entry.kind {
+                EntryKind::Directory => {}
+                EntryKind::File if self.add_remains(&mut draft, &result)? => {}
+                EntryKind::File | EntryKind::Symlink => left_out.push(result),
+            }
+        }
+        Ok((draft, left_out))
+    }
+
+    /// Returns false if the file's place is outside the working directory, or in another input.
+    fn add_remains(
+        &mut self,
+        draft: &mut JobDraft,
+        file: &ResultEntry,
+    ) -> Result<bool, ClientError> {
+        let name = &file.entry.name;
+        let files = draft.spec.inputs.files.iter().map(|input| &input.path);
+        let results = draft.spec.inputs.results.iter().map(|input| &input.to);
+        let own = draft
+            .spec
+            .project
+            .chunk_inputs
+            .iter()
+            .flat_map(|input| &input.to);
+        let mut taken = files
+            .chain(results)
+            .chain(own)
+            .filter(|path| !path.is_empty());
+
+        let is_taken = taken.any(|path| as_path(name).starts_with(as_path(path)));
+        if is_taken || as_path(name).starts_with(".zg") || draft.inputs.len() == INPUTS_MAX {
+            return Ok(false);
+        }
+
+        let staged = self.result_as_input(file)?;
+        draft.add_input(staged, name.clone()).modified_ns = Some(file.entry.modified_ns);
+        Ok(true)
+    }
+}
+
+/// Also removes the options that only suit the chunk's own program.
+fn replace_command(draft: &mut JobDraft, mut command: Vec<Vec<u8>>) {
+    let spec = &mut draft.spec;
+    draft.program.clear();
+    if spec.inputs.image.is_some() {
+        draft.program = IMAGE_PROGRAM.to_vec();
+        command.insert(0, b"shell".to_vec());
+    }
+
+    spec.command.arguments = command;
+    spec.command.is_shell = false;
+    spec.command.is_noop = false;
+    spec.project.program = None;
+    spec.inputs.program = None;
+
+    let chunk_inputs = &mut spec.project.chunk_inputs;
+    chunk_inputs.retain(|input| input.to.as_deref() != Some(STDIN_PATH));
+    spec.inputs.stdin = None;
+    spec.inputs.client_stdin = ClientStdin::Unused;
+    spec.host.stdin = None;
+    spec.host.stdout = None;
+    spec.host.stderr = None;
+    spec.host.truncates = false;
+
+    spec.outputs.patterns.clear();
+    spec.limits.time_limit_ms = None;
+    spec.limits.signal = None;
+    spec.retry = RetryPolicy::default();
+    spec.redundancy = None;
+    spec.cache = None;
+}

@@ -1,0 +1,79 @@
+//! Records on the socket of a stream. Each is a little-endian `u32` length, and that many bytes.
+
+use std::io::{self, ErrorKind, Read};
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use rustix::io::retry_on_intr;
+use rustix::net::SendFlags;
+use wire::Record;
+
+/// Bytes of input or output that belong into one record.
+pub const PAYLOAD_SIZE_MAX: usize = 64 << 10;
+/// The other end may be hostile, so a larger record ends the stream.
+const RECORD_SIZE_MAX: usize = 2 * PAYLOAD_SIZE_MAX;
+
+/// A socket on which several threads can send records, and one can receive them. It is closed with
+/// its last clone.
+#[derive(Clone, Debug)]
+pub struct RecordSocket {
+    socket: Arc<UnixStream>,
+    /// Held while a record is sent.
+    sending: Arc<Mutex<()>>,
+}
+
+impl RecordSocket {
+    pub fn new(socket: UnixStream) -> Self {
+        Self {
+            socket: Arc::new(socket),
+            sending: Arc::default(),
+        }
+    }
+
+    /// Blocks until the stream has taken the record. Fails if the stream has ended.
+    pub fn send<'a>(&self, record: &impl Record<'a>) -> io::Result<()> {
+        let body = record.to_record();
+        let frame = [&(body.len() as u32).to_le_bytes()[..], &body].concat();
+
+        let _sending = self.sending.lock().unwrap_or_else(PoisonError::into_inner);
+        send_all(&self.socket, &frame)
+    }
+
+    /// Blocks until a record arrives. Returns `None` at the end of the stream, also if it has ended
+    /// within a record, or has one that this version cannot read.
+    pub fn receive<T: for<'a> Record<'a>>(&self) -> Option<T> {
+        let mut socket = &*self.socket;
+        let mut length = [0; 4];
+        socket.read_exact(&mut length).ok()?;
+
+        let length = u32::from_le_bytes(length) as usize;
+        if length > RECORD_SIZE_MAX {
+            return None;
+        }
+        let mut body = vec![0; length];
+        socket.read_exact(&mut body).ok()?;
+        T::from_record_lenient(&body).ok()
+    }
+
+    /// Ends the stream after the records that were sent, and wakes the threads that use it.
+    pub fn close(&self) {
+        // It fails only if the stream has ended already.
+        let _ = self.socket.shutdown(Shutdown::Both);
+    }
+
+    pub fn socket(&self) -> &UnixStream {
+        &self.socket
+    }
+}
+
+/// Like `write_all`, but a closed socket never raises SIGPIPE.
+pub fn send_all(socket: &UnixStream, mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        match retry_on_intr(|| rustix::net::send(socket, bytes, SendFlags::NOSIGNAL))? {
+            0 => return Err(ErrorKind::WriteZero.into()),
+            length => bytes = &bytes[length..],
+        }
+    }
+    Ok(())
+}

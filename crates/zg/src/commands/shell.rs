@@ -1,0 +1,49 @@
+//! `zg shell`: a shell on a worker, with the user's files and variables.
+
+use std::io::{self, IsTerminal};
+
+use clap::Args;
+use terminal::context::{CommandResult, Context};
+
+use super::run::RunCommand;
+
+const EXAMPLES: &str = "\
+Examples:
+  zg shell
+  zg shell --gpus 1 --time-limit 2h
+  zg shell --get .";
+
+/// The variables are set already, and startup files would need the user's consent. The history
+/// would be a result.
+const START_SHELL: &str = "command -v bash > /dev/null && HISTFILE= PS1='\\u@\\h:\\w (zg)\\$ ' \
+                           exec bash --norc; exec sh";
+
+/// Open a shell on a worker, with your files
+///
+/// It is `zg run --pty` with a shell as the command, and takes the same options. The job ends with
+/// this command.
+#[derive(Args)]
+#[command(about = "Open a shell on a worker, with your files", after_help = EXAMPLES)]
+#[command(mut_arg("pty", |pty| pty.hide(true)))]
+pub struct ShellCommand {
+    #[command(flatten)]
+    run: RunCommand,
+}
+
+/// The command that starts the best shell of a worker.
+pub fn shell_command() -> [&'static str; 3] {
+    ["sh", "-c", START_SHELL]
+}
+
+impl ShellCommand {
+    pub fn execute(mut self, context: &Context) -> CommandResult {
+        let job = &mut self.run.job;
+        if job.command.is_empty() && job.request.shell.is_none() && job.file.is_none() {
+            job.command = shell_command().map(Into::into).into();
+            job.request.name.get_or_insert("shell".into());
+        }
+
+        self.run.attach.pty = io::stdin().is_terminal();
+        self.run.execute(context)
+    }
+}

@@ -1,0 +1,226 @@
+"""A job of one chunk is a process, as under ssh: its input, Ctrl-C, a terminal and ports."""
+
+import os
+import shlex
+import signal
+from subprocess import PIPE
+
+import pytest
+
+from lab import until
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "seq 5 | {run} wc -l",
+        "{run} sort < words",
+        "(read first; {run} cat) < words",
+        "(sleep 2; echo late) | {run} cat",
+        "{run} cat <<< text",
+        "true | {run} wc -c",
+        "seq 3000000 | {run} sha256sum",
+        "seq 1000000 | {run} cat | {run} sha256sum",
+        "yes | {run} head -2",
+        "{run} cat /dev/stdin < words",
+        "seq 3 | {run} sh -c 'cat /dev/stdin'",
+        "{run} head -c 3 < /dev/zero | od -c",
+        "while read word; do {run} echo $word; done < words",
+        "cat words | while read word; do {run} echo $word; done",
+    ],
+)
+def test_input_is_read_as_locally(ann, line):
+    ann.write({"words": "c\nb\na\n"})
+
+    ann.ok(line.format(run="zg -q run --"), ann.ok(line.format(run="")))
+
+
+def test_a_closed_pipe_ends_zg_quietly_and_with_it_the_job(ann):
+    ended = ann.run("zg -q run -- yes | head -1; echo ${PIPESTATUS[0]}")
+
+    assert ended == (0, "y\n141\n", "")
+    until("the job has ended", lambda: not ann.json("job list", "jobs"))
+
+
+@pytest.mark.parametrize("command", ["submit --wait", "run --array 1-2"])
+def test_input_that_cannot_be_streamed_fails_only_its_readers(ann, command):
+    ann.ok(f"seq 5 | zg {command} -- true")
+
+    ann.fails(f"seq 5 | zg {command} -- sh -c 'wc -l; true'")
+    assert "--stdin" in ann.ok("zg job logs --stderr last 2>&1")
+
+
+def test_a_lost_client_is_not_the_end_of_the_input(ann):
+    client = ann.start("run", "zg run -- sh -c 'read a; echo $a; cat; echo end'", stdin=PIPE)
+    client.stdin.write(b"first\n")
+    client.stdin.flush()
+    until("it has read", lambda: "first" in ann.log("run"))
+    client.kill()
+
+    ann.fails("zg wait last")
+    assert "end" not in ann.ok("zg job logs last")
+
+
+def test_a_new_attempt_gets_the_same_bytes_or_fails(ann):
+    run = "zg -q run --retries 1 -- sh -c 'sha256sum > sum; [ $ZG_ATTEMPT = 2 ] && cat sum'"
+    ann.ok("seq 10000000 > large")
+
+    ann.ok(f"seq 100000 | {run}", ann.ok("seq 100000 | sha256sum"))
+    ann.ok(f"{run} < large", ann.ok("sha256sum < large"))
+    ann.fails(f"cat large | {run}", "cannot be repeated", "--stdin")
+
+
+def test_a_run_with_streamed_input_is_never_reused(ann):
+    ann.ok("zg -q run --cache -- wc -l", "0\n")
+
+    for count in (2, 3):
+        ann.ok(f"seq {count} | zg -q run --cache -- wc -l", f"{count}\n")
+    ann.ok("zg -q run --cache -- wc -l", "0\n")
+
+
+SAVER = """import time
+try:
+    print("working", flush=True)
+    time.sleep(1000)
+except KeyboardInterrupt:
+    open("checkpoint", "w").write("saved")
+    raise
+"""
+
+
+def test_ctrl_c_reaches_the_program_and_its_files_come_back(ann):
+    ann.write({"train.py": SAVER})
+    client = ann.start("train", "zg run --get . -- python3 train.py", "working")
+
+    client.send_signal(signal.SIGINT)
+
+    assert client.wait(60) == -signal.SIGINT, ann.log("train")
+    assert "KeyboardInterrupt" in ann.log("train")
+    ann.ok("cat checkpoint", "saved")
+
+
+@pytest.mark.parametrize("options", ["", "--array 1-2"])
+def test_ctrl_c_ends_a_loop_of_the_shell(ann, options):
+    loop = f"for _ in 1 2; do zg run {options} -- sleep 1000; done"
+    shell = ann.start("loop", f"bash -c '{loop}'")
+    until("it runs", lambda: any(it["chunks"]["running"] for it in ann.json("job list", "jobs")))
+
+    os.killpg(shell.pid, signal.SIGINT)
+
+    assert shell.wait(60) == -signal.SIGINT
+
+
+class Tmux:
+    """A terminal with a shell."""
+
+    def __init__(self, person):
+        self.person = person
+        self.ask("new-session -d -x 100 -y 30 'PS1=here: bash --norc'")
+
+    def ask(self, arguments):
+        return self.person.ok(f"tmux -S ~/tmux {arguments}")
+
+    def type(self, line, expected):
+        self.ask(f"send-keys -l {shlex.quote(line)} \\; send-keys Enter")
+        self.expect(expected)
+
+    def expect(self, text):
+        try:
+            until(f"the terminal shows {text!r}", lambda: text in self.ask("capture-pane -p"), 60)
+        except AssertionError as error:
+            pytest.fail(f"{error}:\n{self.ask('capture-pane -p')}")
+
+
+@pytest.fixture
+def tmux(ann):
+    yield Tmux(ann)
+    ann.run("tmux -S ~/tmux kill-server")
+
+
+def test_a_debugger_and_an_editor_work_in_a_terminal(ann, tmux):
+    ann.write({"a.py": "x = 6\nbreakpoint()\nraise SystemExit(x)\n", "notes": "old line\n"})
+
+    tmux.type("zg run --pty -- python3 a.py; echo code $?", "(Pdb)")
+    tmux.type("p x * 7", "42")
+    tmux.type("c", "code 6")
+
+    tmux.type("clear; zg run --pty --get . -- vim notes; echo code $?", "old line")
+    tmux.ask("send-keys o new Escape")
+    tmux.type(":wq", "code 0")
+    ann.ok("cat notes", "old line\nnew\n")
+
+
+def test_a_shell_has_the_view_and_ends_with_its_terminal(ann, tmux):
+    ann.write({"data": "hello\n"})
+
+    tmux.type("zg shell", "(zg)")
+    tmux.type("rev data; stty size", "olleh\n30 100")
+    tmux.ask("resize-window -x 90 -y 25")
+    tmux.type("sleep 1; stty size", "25 90")
+
+    tmux.type("echo $((1 + 1))nd; sleep 1000", "2nd")
+    tmux.ask("send-keys C-c")
+    tmux.type("echo code $?", "code 130")
+
+    tmux.ask("kill-server")
+    until("the job has ended", lambda: not ann.json("job list", "jobs"))
+
+
+def test_a_shell_in_a_failed_chunk_has_its_inputs_variables_and_remains(ann):
+    ann.write({"script.sh": "echo left $ZG_CHUNK > trace; exit 1\n"})
+    ann.fails("RATE=5 zg run --array 1-3 -- sh script.sh")
+    job = ann.json("job info last", "job")["number"]
+    ann.ok("rm script.sh")
+
+    look = "cat trace; wc -l < script.sh; echo $RATE $ZG_CHUNK; hostname"
+    lines = ann.ok(f"zg -q job shell {job}.2 -- sh -c '{look}'").splitlines()
+
+    assert lines[:3] == ["left 2", "1", "5 2"] and lines[3] != "laptop"
+
+
+def test_only_the_owner_attaches_to_a_running_chunk(ann, cluster):
+    job = ann.ok("zg -q submit -- sh -c 'echo secret > f; echo up; sleep 1000'").strip()
+    until("it runs", lambda: "up" in ann.run(f"zg job logs {job}").output)
+    bob = cluster.login("bob")
+
+    ann.ok(f"seq 3 | zg job shell {job} -- cat f -", "secret\n1\n2\n3\n")
+    bob.fails(f"zg job shell {job} -- cat f")
+    bob.fails(f"zg job logs --follow {job}")
+
+    ann.ok(f"zg job share {job} bob")
+    bob.fails(f"zg job shell {job} -- cat f")
+
+
+def test_a_port_of_the_chunk_comes_to_this_computer_for_its_owner(ann, cluster):
+    ann.ok("seq 1000000 > page")
+    serve = "python3 -m http.server --bind 127.0.0.1 8123"
+    client = ann.start("serve", f"zg run --forward 8124:8123 -- {serve}", "Serving")
+
+    ann.ok("for _ in 1 2 3; do curl -sS localhost:8124/page | cmp - page || exit; done")
+    cluster.login("bob").fails("curl -sS localhost:8124/page")
+    ann.fails("zg run --forward 8124 -- true", "8124", "LOCAL")
+    ann.fails("zg run --array 1-2 --forward 8125 -- true", "one chunk")
+
+    client.terminate()
+    client.wait(60)
+
+
+def test_a_connection_that_ends_with_its_chunk_is_complete_or_reset(ann):
+    ann.write(
+        {
+            "send.py": (
+                "import socket\nserver = socket.create_server(('', 8126))\nprint('listening')\n"
+                "server.accept()[0].sendall(bytes(7_000_000))\n"
+            ),
+            "receive.py": (
+                "import socket, time\nclient = socket.create_connection(('localhost', 8126))\n"
+                "time.sleep(1)\nprint(len(client.makefile('rb').read()))\n"
+            ),
+        }
+    )
+    client = ann.start("send", "zg run --forward 8126 -- python3 send.py", "listening")
+
+    ended = ann.run("python3 receive.py")
+
+    assert ended.output == "7000000\n" or "ConnectionResetError" in ended.error, ended
+    assert client.wait(60) == 0
