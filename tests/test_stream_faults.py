@@ -6,7 +6,7 @@ from subprocess import PIPE
 
 import pytest
 
-from lab import Cluster, until
+from lab import Cluster, make_venv, until
 
 PIECE_SIZE = 1 << 20
 KILL_NODES = "kill -KILL $(pgrep ^zg)"
@@ -51,3 +51,45 @@ def test_a_gigabyte_arrives_unchanged_while_its_relay_is_killed(cluster, ann):
 
     output, _ = client.communicate(timeout=120)
     assert (client.returncode, output.decode()) == (0, f"{digest.hexdigest()}  -\n")
+
+
+SWEEP = """import os, time
+from ziggurat import Executor
+
+def square(number):
+    time.sleep(0.02)
+    with open(f"out/{number}", "w") as file:
+        file.write(str(number))
+    return number * number
+
+if __name__ == "__main__":
+    os.mkdir("out")
+    with Executor(4) as executor:
+        count = 0
+        while not os.path.exists("../enough"):
+            numbers = range(count, count + 100)
+            assert list(executor.map(square, numbers)) == [it * it for it in numbers]
+            count += 100
+            print("round", flush=True)
+    assert {it: open(f"out/{it}").read() for it in os.listdir("out")} == {
+        str(it): str(it) for it in range(count)
+    }
+"""
+
+
+def test_calls_and_their_files_survive_the_loss_of_servers_and_of_a_worker(cluster, ann):
+    ann.activate(make_venv(cluster.laptop.folder / "venv"))
+    ann.write({"sweep.py": SWEEP})
+    program = ann.start("sweep", "python sweep.py", "round")
+
+    def see_progress():
+        rounds = ann.log("sweep").count("round")
+        until("it goes on", lambda: program.poll() or ann.log("sweep").count("round") > rounds + 1)
+
+    for _ in kill_each_server(cluster):
+        see_progress()
+    cluster.workers[0].root.run(KILL_NODES)
+    see_progress()
+
+    ann.write({"../enough": ""})
+    assert program.wait(120) == 0, ann.log("sweep")

@@ -5,26 +5,20 @@ These tests keep `zg dev`, because they sign in to its shared gateway.
 """
 
 import re
-import shlex
 from types import SimpleNamespace
 
 import pytest
-from ziggurat.wave import ARGUMENTS
 
-from lab import DevCluster, Host, Person
+from lab import DevCluster, Host, Person, make_venv
 from visitor import Visitor
 
 # In pixels.
 WIDTHS = {"phone": 390, "desktop": 1280}
 WORKER1 = "labels = { site = 'north' }\ngpus = [{ uuid = 'GPU-a', minor = 0 }]"
 SWEEP = "echo loss; test {lr}/{seed} != 0.1/7 || { echo the loss is NaN >&2; exit 3; }"
-# Stands in for runner.py, and reports a failed call in the same way.
-RUNNER = """
-import os, sys
-def main():
-    if os.environ["ZG_CHUNK"] == "2":
-        sys.exit("Traceback (most recent call last):\\n  File calls.py\\n"
-                 "1 of 9 calls failed: ZeroDivisionError")
+CALLS = """import ziggurat
+def invert(number): return 1 / number
+print(ziggurat.spawn(invert, [1, 0], python="/usr/bin/python3").number)
 """
 
 
@@ -95,9 +89,8 @@ def made(dev, ann):
         ann, f"--name sweep --param lr=0.1,0.01,1e-3 --param seed=1-70 --shell '{SWEEP}'"
     )
 
-    ann.write({"zg_runner.py": RUNNER})
-    options = "--name invert --array 1-2 --input zg_runner.py:.ziggurat/code/zg_runner.py"
-    made.python = submit(ann, f"{options} -- /usr/bin/python3 {shlex.join(ARGUMENTS)}")
+    ann.write({"calls.py": CALLS})
+    made.python = int(ann.ok(f"{make_venv(ann.home / 'venv')}/bin/python calls.py"))
 
     operator.ok("zg slurm bin")
     options = "--parsable --array=4-5 --output=out-%A-%3a.txt"
@@ -253,10 +246,10 @@ def test_sees_errors_and_output(person, made, dev):
     person.until("error", lambda: person.texts("pre") == ["the loss is NaN"])
     person.opens(
         f"jobs/{made.python}",
-        "Failed calls Chunk 2: 1 of 9 calls failed: ZeroDivisionError Traceback",
+        "Failed calls Chunk 2: ZeroDivisionError: division by zero Traceback",
     )
     assert (
-        "Calls of the Python function invert" in person.text() and "zg_runner" not in person.text()
+        "Calls of the Python function invert" in person.text() and "zg_worker" not in person.text()
     )
     if person.is_operator:
         file = dev.operator.folder / f"out-{made.slurm}-005.txt"

@@ -107,15 +107,13 @@ def test_the_tests_of_cpython_pass(ann):
 
 
 @pytest.mark.parametrize("case", cases_in("behaviour.py"))
-def test_behaviour(ann, dev, case):
-    if "outage" in case:
-        ann.variables |= {"GATEWAY": dev.url, "GATEWAY_TOKEN": ann.ok("zg token add").strip()}
+def test_behaviour(ann, case):
     ann.ok(
         f"python -m pytest -q -p no:cacheprovider --disable-plugin-autoload 'behaviour.py::{case}'"
     )
 
 
-def test_a_notebook_sends_its_array_once_and_can_be_interrupted(ann):
+def test_a_notebook_shows_its_progress_and_can_be_interrupted(ann):
     ann.write({"local.py": "def total(array, row): return float(array[row].sum())\n"})
     ann.ok("python notebook.py")
 
@@ -150,7 +148,8 @@ def test_results_from_the_worker_of_another_account_are_not_unpickled(programs):
         ann.write({"work/a.py": UNPICKLER})
 
         ann.fails(
-            "cd work; python a.py bob/bob-pc", "bob-pc, a worker of bob. They are not unpickled"
+            "cd work; python a.py bob/bob-pc",
+            "bob-pc, a worker of bob. Its results are not unpickled",
         )
         ann.ok("test ! -e work/unpickled")
         for node in ("ann-pc", "worker1"):
@@ -197,6 +196,28 @@ def test_a_worker_that_has_left_is_trusted_only_if_no_seller_could_run_the_job(p
         ann.fails(f"python check.py {bought}", "which has left", "They are not unpickled")
 
 
+HOG = f"""import time
+{OURS}
+with Executor(python="python3") as executor:
+    for _ in executor.map(time.sleep, [0.5] * 2_000):
+        print("result", flush=True)
+"""
+
+
+def test_a_process_makes_room_for_another_account_after_a_minute(start_cluster):
+    cluster = start_cluster(workers=1, cpus=1)
+    ann, bob = cluster.login("ann"), cluster.login("bob")
+    ann.activate(make_venv(cluster.laptop.folder / "venv"))
+    ann.write({"hog.py": HOG})
+    ann.start("hog", "python hog.py", "result")
+
+    bob.ok("zg -q run -- echo turn", "turn\n")
+
+    count = ann.log("hog").count("result")
+    assert count > 60
+    until("her calls go on", lambda: ann.log("hog").count("result") > count + 2)
+
+
 def test_zg_dev_is_found_without_a_login(dev):
     machine = dev.operator.machine
     owner = machine.shell(
@@ -214,19 +235,10 @@ def test_the_cluster_is_found_or_its_absence_named(ann, dev):
     ann.write(READER)
     given = f"ZG_URL={dev.url} ZG_TOKEN={ann.ok('zg token add').strip()}"
     python = ann.ok("command -v python").strip()
-    # The token's account gets the files, although zg has the key of another one.
-    ann.ok(f"ZG_CLUSTER={dev.directory} {given} python a.py", "x\n")
+    ann.ok(f"{given} python a.py", "x\n")
 
-    assert (
-        ann.notes(f"PATH=/usr/bin {given} {python} a.py", "not sent, because zg is not in PATH")
-        == "x\n"
-    )
-    assert (
-        ann.notes(
-            f"HOME=/nowhere {given} python a.py", "not sent, because zg does not use this cluster"
-        )
-        == "x\n"
-    )
+    ann.fails(f"PATH=/usr/bin {given} {python} a.py", "needs zg, which is not in PATH")
+    ann.fails(f"HOME=/nowhere {given} python a.py", "needs zg, which does not use this cluster")
     ann.fails(f"PATH=/usr/bin {python} a.py", "put zg in PATH, or set ZG_URL")
     ann.fails("HOME=/nowhere python a.py", "zg up")
 
@@ -283,4 +295,4 @@ def test_calls_run_without_a_sandbox_after_a_warning(programs):
         person.activate(make_venv(machine.folder / "venv"))
         person.write(READER)
 
-        assert person.notes("python a.py", "without a sandbox", "zg explain") == "x\n"
+        assert person.notes("python a.py", "without a sandbox", "zg doctor") == "x\n"

@@ -4,8 +4,9 @@ use std::process::{Command, Output};
 use std::sync::OnceLock;
 
 /// The commands that `zg --help` does not list.
-pub const UNLISTED: [&str; 9] = [
+pub const UNLISTED: [&str; 10] = [
     "answer",
+    "executor",
     "up-agent",
     "completions",
     "man",

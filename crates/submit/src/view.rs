@@ -16,6 +16,7 @@ mod rules;
 pub(crate) mod scan;
 mod software;
 mod wanted;
+pub mod watch;
 
 pub use answer::ANSWERED_SIZE_MAX;
 pub use records::{Decisions, Wait, WaitCause, computer_id};

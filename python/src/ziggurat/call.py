@@ -1,6 +1,6 @@
 """A call, its future, and its pickled function and arguments.
 
-Large buffers are kept apart from the pickles, so that each is held and stored once however many
+Large buffers are kept apart from the pickles, so that each is held and sent once however many
 calls use it.
 """
 
@@ -10,6 +10,7 @@ import concurrent.futures
 import functools
 import importlib
 import marshal
+import os
 import pickle
 import sys
 import threading
@@ -17,31 +18,41 @@ import types
 import weakref
 import zlib
 from dataclasses import dataclass
-from typing import Any, Callable, NamedTuple, Optional, Union
+from typing import Any, Callable, NamedTuple, Optional, TypeVar, Union
 
 import cloudpickle
 
 from .client import Job
+from .worker.frames import BLOB_NAME_SIZE
+from .worker.program import CallResult
 
-# A buffer with more bytes becomes a stored file.
-_LARGE = 1 << 20
+T = TypeVar("T")
+
+# A buffer with more bytes becomes a blob.
+_LARGE = 64 << 10
+# The same for a `bytes` or `str`. It exceeds the frames in which a pickler writes small values.
+_PART_SIZE_MIN = 4 * _LARGE
 # Number of bytes at each end of a buffer by which its earlier copy is looked up.
 _SAMPLE_SIZE = 4_096
+_SMALL_TYPES = {type(None), bool, int, float}
 
 
-class CallFuture(concurrent.futures.Future):
+class CallFuture(concurrent.futures.Future[T]):
     """The future of a call.
 
-    `job` is the job that runs it, once there is one, and `log` is what it has printed.
+    `job` is the job of the process that runs it, once there is one. `log` is what it has printed.
     """
 
     job: Optional[Job] = None
     log: str = ""
+    _has_begun = _is_read = False
+    # Asks the dispatcher to stop the call.
+    _stop: Optional[Callable[[CallFuture], None]] = None
 
     def cancel(self) -> bool:
         """Returns True only if the call will never run.
 
-        A call in a submitted job counts as running.
+        A call that was sent to a process counts as running.
         """
         if not super().cancel():
             return False
@@ -49,13 +60,42 @@ class CallFuture(concurrent.futures.Future):
         self._begin()
         return True
 
+    def stop(self) -> None:
+        """Cancels the call, and ends its process if it is running. It then raises `CancelledError`.
+
+        Other calls go on. A call that ends meanwhile keeps its result.
+        """
+        if not self.cancel() and not self.done() and self._stop is not None:
+            self._stop(self)
+
+    def result(self, timeout: Optional[float] = None) -> T:
+        try:
+            error = self.exception(timeout)
+        except KeyboardInterrupt:
+            # It would also have reached the processes of a local pool.
+            self.stop()
+            raise
+        if error is None:
+            return self._result
+
+        # The base class ignores an exception that is false.
+        try:
+            raise error
+        finally:
+            del self, error
+
+    def exception(self, timeout: Optional[float] = None) -> Optional[BaseException]:
+        error = super().exception(timeout)
+        self._is_read = True
+        return error
+
     def _begin(self) -> bool:
         """Marks the call as running, unless it was canceled.
 
         Any thread may call this, any number of times.
         """
         with self._condition:
-            if self.__dict__.setdefault("_has_begun", False):
+            if self._has_begun:
                 return self.running()
             self._has_begun = True
             return self.set_running_or_notify_cancel()
@@ -66,8 +106,7 @@ class Blob:
 
     def __init__(self, content: bytes) -> None:
         self.content = content
-        # Its SHA-256, once it was needed.
-        self.digest: Optional[str] = None
+        self.name = os.urandom(BLOB_NAME_SIZE // 2).hex()
 
 
 # The blobs that calls refer to, by their lengths and a checksum of their ends.
@@ -92,6 +131,26 @@ class Pickled(NamedTuple):
     def blobs(self) -> list[Blob]:
         return [part for part in self.parts if isinstance(part, Blob)] + list(self.buffers)
 
+    def plain(self) -> tuple:
+        """The same with the names of the blobs, as a process takes it."""
+        parts = [part.name if isinstance(part, Blob) else part for part in self.parts]
+        return parts, [blob.name for blob in self.buffers]
+
+
+class PickledCallable(NamedTuple):
+    function: Pickled
+    # True for a plain function, which a process loads once. Any other callable has a state, of
+    # which each call gets its own copy.
+    is_shared: bool
+    # The arguments of a `functools.partial`.
+    bound: Optional[Pickled]
+
+    def blobs(self) -> list[Blob]:
+        return self.function.blobs() + (self.bound.blobs() if self.bound else [])
+
+    def plain(self) -> tuple:
+        return self.function.plain(), self.is_shared, self.bound and self.bound.plain()
+
 
 class _MainGlobals(dict):
     """Stands for the global variables of `__main__`, so that the functions of a script share them
@@ -99,7 +158,7 @@ class _MainGlobals(dict):
     """
 
     def __reduce__(self) -> tuple:
-        return vars, (_Result(importlib.import_module, "__main__"),)
+        return vars, (CallResult(importlib.import_module, "__main__"),)
 
 
 class _Writer:
@@ -112,7 +171,7 @@ class _Writer:
 
     def write(self, data: Any) -> None:
         view = pickle.PickleBuffer(data).raw()
-        if len(view) > _LARGE:
+        if len(view) > _PART_SIZE_MIN:
             self.flush()
             self.parts.append(_blob(view))
         else:
@@ -129,19 +188,6 @@ class _Writer:
         return len(view) <= _LARGE
 
 
-class _Result:
-    """Stands for the result of a call in the process that loads the pickle."""
-
-    def __init__(self, function: Callable, *arguments: Any) -> None:
-        self.reduced = function, arguments
-
-    def __reduce__(self) -> tuple:
-        return self.reduced
-
-    def __call__(self) -> None:
-        """Lets it stand for the function of another reduction, which must be callable."""
-
-
 _CACHED = type(functools.lru_cache(abs))
 _LOCKS = {type(make()): make for make in (threading.Lock, threading.RLock)}
 
@@ -153,7 +199,7 @@ class _Pickler(cloudpickle.CloudPickler):
         if kind is types.CodeType:
             return marshal.loads, (marshal.dumps(value),)
         if kind is _CACHED and value.__module__ == "__main__":
-            decorator = _Result(functools.lru_cache, *value.cache_parameters().values())
+            decorator = CallResult(functools.lru_cache, *value.cache_parameters().values())
             return decorator, (value.__wrapped__,)
         # A forked process has its own copy of a lock too.
         if kind in _LOCKS:
@@ -183,6 +229,47 @@ def pickled(value: Any, imports_script: bool) -> Pickled:
             return Pickled((pickle.dumps(value),), ())
         except Exception:
             raise error from None
+
+
+def pickled_callable(function: Callable, imports_script: bool) -> PickledCallable:
+    bound = None
+    if type(function) is functools.partial:
+        bound = pickled((function.args, function.keywords), imports_script)
+        function = function.func
+
+    is_shared = isinstance(function, (types.FunctionType, _CACHED, type))
+    return PickledCallable(pickled(function, imports_script), is_shared, bound)
+
+
+def pickled_arguments(positional: tuple, named: dict, imports_script: bool) -> Pickled:
+    if not named and _SMALL_TYPES.issuperset(map(type, positional)):
+        return Pickled((pickle.dumps((positional, named)),), ())
+    return pickled((positional, named), imports_script)
+
+
+def unpickled(is_ok: bool, content: bytes) -> tuple[Any, Optional[BaseException]]:
+    """The value of a call, or its exception."""
+    if is_ok:
+        try:
+            return pickle.loads(content), None
+        except BaseException as error:
+            return None, error
+
+    content, summary, text = pickle.loads(content)
+    try:
+        raised = pickle.loads(content)
+    except BaseException:
+        # Some exceptions cannot be pickled, or not be made from their own arguments.
+        raised = RuntimeError(summary)
+    raised.__cause__ = _RemoteTraceback(text)
+    return None, raised
+
+
+class _RemoteTraceback(Exception):
+    """The traceback of an exception on a worker, shown as its cause."""
+
+    def __str__(self) -> str:
+        return f'\n"""\n{self.args[0]}"""'
 
 
 def _by_value(value: Any) -> Pickled:
@@ -217,8 +304,13 @@ class Call:
     # `None` once the call has ended, so that the executor does not keep its result.
     future: Optional[CallFuture]
     kind: Kind
-    function: Pickled
+    function: PickledCallable
     arguments: Pickled
+    # The time of its submit, in microseconds of `time.monotonic`. It sees the files as of then.
+    submitted_at: int = 0
     failures: int = 0
-    # True if it was in a process that vanished, so that it may have been the cause.
+    # True if it was in a process that vanished, so that it may have been the cause. It then runs
+    # alone, and `losses` counts how often that has happened.
     is_suspect: bool = False
+    losses: int = 0
+    is_stopped: bool = False

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import copy
 import http.client
 import json
 import logging
@@ -33,6 +32,14 @@ _TRIES = 6
 _TIMEOUT = 120
 # Bytes of a file that are sent or received at a time.
 _BLOCK_SIZE = 1 << 20
+
+
+def print_note(line: str) -> None:
+    """Prints a note about sent files, unless this process has printed it before."""
+    # The sizes change with each file that is written.
+    if (kind := re.sub(r"\(.*?\)", "", line)) not in _notes:
+        _notes.add(kind)
+        print(line, file=sys.stderr)
 
 
 class _Owner:
@@ -72,15 +79,7 @@ class Client:
         self.identity = self._gateway.identity
         # True if `zg` uses the cluster of `url`; `None` = unknown.
         self._is_same_cluster = None if url else True
-        self._tries = _TRIES
-        self._timeout: float = _TIMEOUT
         self._connections = threading.local()
-
-    def with_timeout(self, seconds: float) -> Client:
-        """Returns a client that gives up after about this time."""
-        other = copy.copy(self)
-        other._tries, other._timeout, other._connections = 2, seconds / 2, threading.local()
-        return other
 
     def zg(self) -> Optional[program.Zg]:
         """Returns `zg`, if it is installed and uses this cluster."""
@@ -92,6 +91,10 @@ class Client:
                 nodes = []
             self._is_same_cluster = any(node["id"] in own for node in nodes)
         return self._zg if self._zg and self._is_same_cluster else None
+
+    def why_no_zg(self) -> str:
+        """Why `zg` returns `None`, to follow the word zg."""
+        return "does not use this cluster; see zg login" if self._zg else "is not in PATH"
 
     def request(
         self,
@@ -113,11 +116,11 @@ class Client:
         elif body is not None:
             headers["Content-Type"] = "application/octet-stream"
         path = f"{self._gateway.prefix}/api/v1{path}" + (f"?{urlencode(query)}" if query else "")
-        for attempt in range(self._tries):
+        for attempt in range(_TRIES):
             try:
                 return self._send(method, path, body, headers, to)
             except ZigguratError as error:
-                if not error.is_temporary or attempt + 1 == self._tries:
+                if not error.is_temporary or attempt + 1 == _TRIES:
                     raise
             time.sleep(min(0.05 * 2**attempt, 2))
         raise AssertionError("the loop returns or raises")
@@ -127,7 +130,7 @@ class Client:
     ) -> Any:
         connection = getattr(self._connections, "open", None)
         if connection is None:
-            connection = self._gateway.connect(timeout=self._timeout, blocksize=_BLOCK_SIZE)
+            connection = self._gateway.connect(timeout=_TIMEOUT, blocksize=_BLOCK_SIZE)
             # The connection is closed when its thread or this client ends, or another one replaces
             # it.
             self._connections.owner = _Owner(connection)
@@ -203,13 +206,10 @@ class Client:
             inputs = request.get("input") or []
             inputs = [inputs] if isinstance(inputs, (str, os.PathLike)) else inputs
             definition = {**request, "input": [self._stored(os.fspath(word)) for word in inputs]}
-            why = "does not use this cluster; see zg login" if self._zg else "is not in PATH"
+            why = self.why_no_zg()
             notes = [f"ziggurat: the folder and the environment are not sent, because zg {why}"]
         for line in notes:
-            # The sizes change with each file that is written.
-            if (kind := re.sub(r"\(.*?\)", "", line)) not in _notes:
-                _notes.add(kind)
-                print(line, file=sys.stderr)
+            print_note(line)
         return definition
 
     def _stored(self, word: str) -> str:

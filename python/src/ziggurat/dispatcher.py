@@ -1,185 +1,208 @@
-"""The thread of an executor: submits waves, watches them, and completes the futures."""
+"""The thread of an executor: asks for processes, sends them calls, and completes the futures."""
 
 from __future__ import annotations
 
+import array
 import concurrent.futures
 import contextlib
 import itertools
+import json
 import math
 import os
 import pickle
-import sys
+import select
+import socket
 import threading
 import time
-import uuid
-from collections import defaultdict, deque
+from collections import Counter, defaultdict
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass, field
-from datetime import datetime
-from typing import Any, Callable, Optional, TypeVar
+from typing import Any, NamedTuple, Optional
 
-from . import trust, wave
-from .batch import Batch, Batcher
-from .call import Call
-from .client import Job, log
+from . import shipping
+from .call import Blob, Call, CallFuture, Pickled, PickledCallable, unpickled
+from .client import Job, log, print_note
 from .error import CallError, ZigguratError
+from .link import Link
+from .printing import Printer
 from .project import Project
-from .runner import RESULTS
+from .schedule import ProcessQueue, Scheduler
+from .worker import forwarding, frames
 
-T = TypeVar("T")
-
-# Limits on the seconds between polls. In between, the pause is a twentieth of the time since the
-# last news.
-_PAUSE_MIN, _PAUSE_MAX = 0.003, 0.5
-# Seconds after which a running call counts as slow, and after which the workers are counted again.
-_SLOW_SECONDS = 0.5
+# Seconds between the thread's routine checks, and between two counts of the cluster's CPUs.
+_TICK_SECONDS = 1
 _COUNT_SECONDS = 5
-# Seconds between warnings about an outage.
-_WARNING_SECONDS = 60
-# Seconds without news after which the cluster is asked why calls wait.
-_SILENCE_SECONDS = 3
-# Seconds that canceling waits for the cluster.
-_CANCEL_SECONDS = 3
-# The values of `Job.states`. A chunk has ended if it has at least the second.
-_RUNNING, _FINISHED, _STOPPING = 1, 2, 6
-_CAUSES = {"oom": "took too much memory", "worker_lost": "lost its worker"}
+# A call fails, and an executor breaks, after so many processes in a row have vanished under it.
+_LOSSES_MAX = 3
+# New processes get a blob through storage if it has so many bytes, and several of the next calls
+# use it.
+_SHARED_SIZE_MIN = 1 << 20
+_LOOKAHEAD = 200
+
+# Keeps those whose error the end of the program may have to report, if their executors are gone.
+_failed: set[Dispatcher] = set()
 
 
-class _RemoteTraceback(Exception):
-    """The traceback of an exception on a worker, shown as its cause."""
+class ProcessSettings(NamedTuple):
+    """What all processes of an executor have in common."""
 
-    def __str__(self) -> str:
-        return f'\n"""\n{self.args[0]}"""'
-
-
-class _Stopped(BaseException):
-    """Ends the thread, because another one has ended all calls."""
+    max_workers: Optional[int]
+    max_tasks_per_child: Optional[int]
+    retries: int
+    imports_script: bool
+    # The function and its arguments.
+    initializer: Optional[Pickled]
+    # In seconds.
+    time_limit: Optional[float]
+    idle_timeout: float
 
 
 @dataclass
-class _Wave:
+class _Process:
     job: Job
-    # The outstanding batches, by the numbers of their chunks.
-    batches: dict[int, Batch]
-    folder: str
-    # When a chunk was first seen running.
-    running_at: float = math.inf
-    # The ids of the workers whose results may be unpickled.
-    trusted: set[str] = field(default_factory=set)
-
-
-@dataclass
-class _Outcome:
-    """The records of a chunk; see `runner.py`."""
-
+    queue: ProcessQueue
+    printer: Printer = field(default_factory=Printer)
+    # The function of the last call that it has got.
+    function: Optional[PickledCallable] = None
+    # When it has got a call while it had none.
+    woken_at: Optional[float] = None
+    has_imported: bool = False
     is_ready: bool = False
-    is_done: bool = False
-    calls: list[tuple[bool, bytes, float]] = field(default_factory=list)
-    why: Optional[str] = None
-    appended: list[tuple[str, bytes, bool]] = field(default_factory=list)
-    logs: list[tuple[bytes, bytes]] = field(default_factory=list)
+    has_run_calls: bool = False
+    # True once it was told to leave or to stop, or has said that it has ended.
+    is_leaving: bool = False
+    is_stopped: bool = False
+    # The pieces of its next result, and those of log records by thread.
+    parts: list[bytes] = field(default_factory=list)
+    records: defaultdict[int, bytes] = field(default_factory=lambda: defaultdict(bytes))
+    # What its next result has to raise.
+    error: Optional[CallError] = None
+    # Whether a call was running when it crashed, and how it has ended.
+    crash: Optional[tuple[bool, str]] = None
+    open_file: str = ""
 
 
 class Dispatcher:
-    def __init__(
-        self, project: Project, batcher: Batcher, settings: wave.ProcessSettings, retries: int
-    ) -> None:
-        self.project, self.client, self.batcher = project, project.client, batcher
-        self.settings, self.retries = settings, retries
+    """Its constructor takes the view of the user's files. If that fails, the executor is broken."""
+
+    def __init__(self, project: Project, settings: ProcessSettings) -> None:
+        self.project, self.settings = project, settings
         self.pid = os.getpid()
+        # What went wrong after the calls had ended, and the calls whose files were refused.
+        self._late_error: Optional[CallError] = None
+        self._refused: list[CallFuture] = []
+
         self._thread: Optional[threading.Thread] = None
-        # Guards the fields of this paragraph, and wakes the thread.
-        self._changed = threading.Condition()
-        self._waiting: deque[Call] = deque()
-        # The calls that have left `_waiting` and have not ended.
-        self._running: set[Call] = set()
-        self._has_new = self._is_closed = self._is_stopped = False
+        self._alarm, self._alarm_button = socket.socketpair()
+        # Guards the fields of this paragraph.
+        self._lock = threading.RLock()
+        self._new: list[Call] = []
+        self._unfinished: set[Call] = set()
+        self._stopped_futures: list[CallFuture] = []
+        self._is_woken = self._is_closed = self._is_stopped = False
         self._error: Optional[BaseException] = None
 
-        # Held while a job is submitted, so that `cancel_jobs` misses none.
-        self._submitting = threading.Lock()
-        self._waves: list[_Wave] = []
-        self._slots, self._counted_at, self._news_at = 1, -math.inf, 0.0
-        self._may_have_changed = True
-        # When the cluster was last asked why calls wait, and the file that it has named.
-        self._explained_at = 0.0
-        self._question: Optional[str] = None
+        self._scheduler = Scheduler()
+        self._processes: dict[int, _Process] = {}
+        self._setup = shipping.describe_program(settings.imports_script)
+        # The number of processes that was last asked for; `None` = it has to be asked again.
+        self._wanted: Optional[int] = 0
+        self._slots, self._counted_at = 1, -math.inf
+        self._failed_starts = 0
         self._warned: set[str] = set()
 
+        command = shipping.command(project.python, "supervisor")
+        self._link = Link(project, command + ["contained"] * ("image" in project.flags))
+        self._has_started = False
+        try:
+            while not self._has_started:
+                self._receive()
+        except ZigguratError as error:
+            self._error = error
+
     def add(self, calls: list[Call]) -> None:
-        with self._changed:
+        now = time.monotonic_ns() // 1_000
+        for call in calls:
+            call.submitted_at = now
+
+        with self._lock:
             if self._error is not None:
                 raise self._broken()
             if self._is_closed:
                 raise RuntimeError("cannot schedule new futures after shutdown")
-            if calls and not self._waiting and not self._running:
+            if not calls:
+                return
+
+            if not self._unfinished:
                 # As in a pool with an idle process, this call starts at once.
                 calls[0].future._begin()
-            self._waiting += calls
-            self._has_new = self._may_have_changed = True
-            self._changed.notify()
-            if calls and self._thread is None:
+            self._new += calls
+            self._unfinished.update(calls)
+            if self._thread is None:
                 self._thread = threading.Thread(target=self._run, name="ziggurat", daemon=True)
                 self._thread.start()
+            self._wake()
+
+    def is_usable(self) -> bool:
+        return self._error is None and not self._is_closed and self.pid == os.getpid()
+
+    def stop_call(self, future: CallFuture) -> None:
+        with self._lock:
+            self._stopped_futures.append(future)
+            self._wake()
 
     def close(self, cancel_futures: bool = False) -> None:
         """Takes no more calls. The thread ends when all have ended."""
-        with self._changed:
+        if self.pid != os.getpid():
+            return
+        with self._lock:
             self._is_closed = True
-            futures = [call.future for call in self._waiting] if cancel_futures else []
-            self._changed.notify()
+            futures = self._futures() if cancel_futures else []
+            self._wake()
+
         for future in futures:
             future.cancel()
-        self._wake()
+        if self._thread is None:
+            self._link.close()
 
     def wait(self) -> None:
         if self._thread not in (None, threading.current_thread()) and not self._is_stopped:
             self._thread.join()
 
+    def take_loss(self) -> Optional[BaseException]:
+        """Why files have not come back, if the program has not seen that in any future.
+
+        A program for a local pool need not read the futures of calls that cannot fail there.
+        """
+        unread = [it for it in self._refused if it.done() and not it._is_read]
+        error = self._late_error or next(filter(None, (it.exception() for it in unread)), None)
+        self._late_error, self._refused = None, []
+        _failed.discard(self)
+        return error
+
     def stop(self, error: Optional[BaseException] = None) -> None:
         """Cancels the jobs, and ends all calls: as canceled, or because of this error."""
-        with self._changed:
+        with self._lock:
             self._error = self._error or (None if self._is_stopped else error)
             self._is_closed = self._is_stopped = True
-            futures = [call.future for call in itertools.chain(self._running, self._waiting)]
-            self._changed.notify()
+            futures = self._futures()
         try:
-            self.cancel_jobs()
+            self._link.close()
         finally:
-            for future in filter(None, futures):
+            for future in futures:
                 if (error is not None or not future.cancel()) and future._begin():
                     with contextlib.suppress(concurrent.futures.InvalidStateError):
                         future.set_exception(
                             concurrent.futures.CancelledError() if error is None else self._broken()
                         )
 
-    def cancel_jobs(self) -> None:
-        """Cancels the outstanding jobs, and prevents further ones.
-
-        A signal handler may call this.
-        """
-        self._is_stopped = True
-        if self._submitting.acquire(timeout=_CANCEL_SECONDS):
-            self._submitting.release()
-        # The waves stay listed until they are canceled. Otherwise the main thread could find none
-        # and end the process, while the dispatcher's thread is still canceling them.
-        jobs = [running.job for running in self._waves]
-        client = self.client.with_timeout(_CANCEL_SECONDS)
-        for position, job in enumerate(jobs):
-            try:
-                client.request("POST", f"/jobs/{job.id}/cancel")
-            except ZigguratError as error:
-                numbers = ",".join(str(job.number) for job in jobs[position:])
-                log.warning("ziggurat: cannot cancel: %s. Try: zg job cancel %s", error, numbers)
-                break
-        self._waves = [
-            running for running in self._waves if all(running.job is not job for job in jobs)
-        ]
+    def _futures(self) -> list[CallFuture]:
+        return [call.future for call in self._unfinished]
 
     def _wake(self) -> None:
-        with self._changed:
-            self._has_new = True
-            self._changed.notify()
+        if not self._is_woken and self._thread is not None:
+            self._alarm_button.send(b"\0")
+            self._is_woken = True
 
     def _broken(self) -> BrokenProcessPool:
         broken = BrokenProcessPool(f"the executor cannot go on: {self._error}")
@@ -188,309 +211,335 @@ class Dispatcher:
 
     def _run(self) -> None:
         try:
-            while self._pause():
-                while self._submit_wave():
-                    pass
-                for running in list(self._waves):
-                    self._poll(running)
-                self._explain_silence()
-        except _Stopped:
-            pass
+            self._serve()
+            self._link.close()
         except BaseException as error:
-            self.stop(error)
+            if not self._is_stopped:
+                self.stop(error)
 
-    def _pause(self) -> bool:
-        """Waits until there may be something to do. Returns false at the end."""
-        with self._changed:
-            if not self._has_new and not self._is_stopped and (self._waves or not self._is_closed):
-                pause = min(max((time.monotonic() - self._news_at) / 20, _PAUSE_MIN), _PAUSE_MAX)
-                self._changed.wait(pause if self._waves else None)
-            self._has_new = False
-            return not self._is_stopped and bool(
-                self._waves or self._waiting or not self._is_closed
-            )
+    def _serve(self) -> None:
+        poll = select.poll()
+        poll.register(self._alarm, select.POLLIN)
+        poll.register(self._link.socket, select.POLLIN)
 
-    def _persist(self, action: Callable[[], T]) -> T:
-        """Repeats an action for as long as the cluster cannot be reached."""
-        warned_at = -math.inf
-        while not self._is_stopped:
-            try:
-                return action()
-            except ZigguratError as error:
-                if not error.is_temporary:
-                    raise
-                if time.monotonic() - warned_at > _WARNING_SECONDS:
-                    warned_at = time.monotonic()
-                    log.warning("ziggurat: %s. Trying again; the calls go on", error)
-            time.sleep(0.5)
-        raise _Stopped
+        tick_at = 0.0
+        while not self._is_stopped and not self._has_finished():
+            is_active = self._unfinished or self._wanted != 0
+            for descriptor, _ in poll.poll(1_000 * _TICK_SECONDS if is_active else None):
+                if descriptor == self._alarm.fileno():
+                    self._take_orders()
+                else:
+                    self._receive()
 
-    def _submit_wave(self) -> bool:
-        """Returns false if there is no room or no call."""
-        if not self._waiting:
+            self._send_calls()
+            is_tick = time.monotonic() >= tick_at
+            if is_tick:
+                tick_at = time.monotonic() + _TICK_SECONDS
+                for process in self._processes.values():
+                    self._flush_output(process)
+            self._ask_for_processes(is_tick)
+
+    def _has_finished(self) -> bool:
+        """Once all calls have ended, lets the processes leave. They may still send files."""
+        if not self._is_closed or self._unfinished:
             return False
-        if time.monotonic() - self._counted_at > _COUNT_SECONDS:
-            cpus, gpus = (
-                float(self.project.flags.get("cpus", 1)),
-                float(self.project.flags.get("gpus", 0)),
-            )
-            self._slots = self._persist(lambda: self.client.count_slots(cpus, gpus))
-            self._counted_at = time.monotonic()
-        with self._changed:
-            outstanding = [batch for running in self._waves for batch in running.batches.values()]
-            batches = self.batcher.wave(self._waiting, outstanding, self._slots)
-            calls = [call for batch in batches for call in batch.calls]
-            self._running.update(calls)
-            if not batches:
-                return False
-            may_have_changed, self._may_have_changed = self._may_have_changed, False
-        definition = self._persist(lambda: self.project.current(may_have_changed))
-        inputs = self._persist(lambda: wave.store(self.client, batches, self.settings))
-        request = {
-            "name": calls[0].kind.name.strip("<>")[:60],
-            **definition,
-            "array": f"1-{len(batches)}",
-        }
-        request["command"] = [self.project.python, *wave.ARGUMENTS]
-        request["input"] = [*definition.get("input", []), *inputs]
-        request["idempotency_key"] = str(uuid.uuid4())
 
-        def submit() -> Job:
-            with self._submitting:
-                if self._is_stopped:
-                    raise _Stopped
-                job = self.client.submit_definition(request)
-                self._waves.append(
-                    _Wave(
-                        job,
-                        dict(enumerate(batches, 1)),
-                        self.project.folder,
-                    )
-                )
-                return job
+        self._ask_for_processes(True)
+        for number, process in self._processes.items():
+            self._dismiss(number, process)
+        return not any(process.has_run_calls for process in self._processes.values())
 
-        job = self._persist(submit)
-        if self._is_stopped:
-            self.cancel_jobs()
-        for call in calls:
-            call.future.job = job
-        self._news_at = time.monotonic()
-        return True
+    def _take_orders(self) -> None:
+        with self._lock:
+            self._alarm.recv(16)
+            self._is_woken = False
+            new, self._new = self._new, []
+            stopped, self._stopped_futures = self._stopped_futures, []
 
-    def _poll(self, running: _Wave) -> None:
-        states, now = self._persist(running.job.states), time.monotonic()
-        if _RUNNING in states:
-            running.running_at = min(running.running_at, now)
-        for number, batch in list(running.batches.items()):
-            if _FINISHED <= states[number - 1] < _STOPPING:
-                self._complete(running, self._persist(lambda: _row(running.job, number)), batch)
-                del running.batches[number]
-                self._news_at = now
-                self._wake()
-            elif (
-                states[number - 1] == _RUNNING
-                and batch.is_probe
-                and now - running.running_at > _SLOW_SECONDS
-            ):
-                self.batcher.is_slow(batch.calls[0].kind)
-        if not running.batches:
-            self._waves = [other for other in self._waves if other is not running]
+        self._scheduler.waiting += new
+        if stopped:
+            self._stop_calls(set(stopped))
 
-    def _explain_silence(self) -> None:
-        """Warns if the oldest calls wait for a file, which may need the user's consent."""
-        now = time.monotonic()
-        if not self._waves or now - max(self._news_at, self._explained_at) < _SILENCE_SECONDS:
+    def _stop_calls(self, futures: set[CallFuture]) -> None:
+        for number, process in self._processes.items():
+            calls = [call for call, _ in process.queue.calls.values() if call.future in futures]
+            for call in calls:
+                call.is_stopped = True
+            if calls and not process.is_stopped:
+                process.is_stopped = process.is_leaving = True
+                self._link.send(frames.STOP, frames.PROCESS.pack(number))
+
+        for call in [call for call in self._scheduler.waiting if call.future in futures]:
+            self._complete(call, None, concurrent.futures.CancelledError())
+
+    def _ask_for_processes(self, may_lower: bool) -> None:
+        """Asks for a process for each call. The number is lowered only now and then."""
+        count = min(len(self._unfinished), self.settings.max_workers or self._count_slots())
+        if self._wanted is not None and (
+            count == self._wanted or count < self._wanted and not may_lower
+        ):
             return
-        self._explained_at = now
 
-        job = self._waves[0].job
-        found = self._persist(lambda: self.client.request("GET", f"/jobs/{job.id}/explain"))
-        question = found["detail"] if found["reason"] == "question" else None
-        if question is not None and question == self._question:
-            self._warn(f"job {job.number}: {question}", once=question)
-        self._question = question
+        calls = list(itertools.islice(self._scheduler.waiting, _LOOKAHEAD))
+        uses = Counter(blob for call in calls for blob in _blobs_of(call))
+        shared = [blob for blob, number in uses.items() if number > 1]
+        shared += self.settings.initializer.blobs() if self.settings.initializer else []
+        shared = [blob for blob in shared if len(blob.content) >= _SHARED_SIZE_MIN]
 
-    def _complete(self, running: _Wave, row: dict[str, Any], batch: Batch) -> None:
-        """Ends the calls of a chunk that has ended, and queues those again that have not run."""
-        chunk = f"{running.job.number}.{row['chunk']}"
-        if row["state"] != "finished" and row["state"] != "failed":
-            raise CallError(f"job {running.job.number} was {row['state']}")
-        outputs = {output["name"]: output["file"] for output in row["outputs"]}
-        if outputs and row["node"] not in running.trusted:
-            self._persist(lambda: trust.check_worker(running.job, row["node"]))
-            running.trusted.add(row["node"])
+        self._wanted = count
+        self._link.want(count, calls[0].kind.name.strip("<>")[:60] if calls else "calls", shared)
 
-        if row["sandbox"] == "none":
-            self._warn(
-                "calls run on a worker without a sandbox, where absolute paths do not lead to the "
-                f"copy of your folder. See: zg explain {running.job.number}",
-                once="sandbox",
-            )
+    def _count_slots(self) -> int:
+        """The last count of the cluster's slots. Another thread counts, because that may block."""
 
-        outcome = self._read(outputs.pop(RESULTS, None))
-        if (
-            row["cause"] in ("policy", "input_missing")
-            or not outcome.is_ready
-            and row["cause"] in ("exit", None)
-        ):
-            lines = (
-                self._persist(lambda: running.job.log(row["chunk"], "stderr")).strip().splitlines()
-            )
-            last = (
-                lines[-1]
-                if lines
-                else f"{self.project.python} ended with exit code {row['exit_code']}"
-            )
-            raise CallError(f"{last}. See: zg job logs {chunk}")
-        not_copied = self._copy_files(running, chunk) if outputs else None
-        for name, content, is_new in outcome.appended:
-            self._append(running, name, content, is_new)
-        self._measure(batch, outcome, row)
-        again, logs = [], itertools.chain(outcome.logs, itertools.repeat((b"", b"")))
-        for call, (is_ok, content, _), printed in zip(batch.calls, outcome.calls, logs):
-            value, error = _unpickled(is_ok, content)
-            again += self._end(call, printed, value, error or not_copied)
-        rest = batch.calls[len(outcome.calls) :]
-        if rest and not outcome.is_done:
-            if outcome.is_ready or len(rest) == 1:
-                why = (
-                    _CAUSES.get(row["cause"]) or outcome.why or f"ended with signal {row['signal']}"
+        def count() -> None:
+            flags = self.project.flags
+            with contextlib.suppress(ZigguratError):
+                self._slots = self.project.client.count_slots(
+                    float(flags.get("cpus", 1)), float(flags.get("gpus", 0))
                 )
-                error = CallError(f"the process of this call {why}. See: zg job logs {chunk}")
-                again += self._end(rest.pop(0), next(logs), None, error)
-            else:
-                for call in rest:
-                    call.is_suspect = True
-        with self._changed:
-            self._running.difference_update(again + rest)
-            self._waiting.extendleft(reversed(again + rest))
+            self._counted_at = time.monotonic()
+            with self._lock:
+                self._wake()
 
-    def _read(self, address: Optional[str]) -> _Outcome:
-        outcome = _Outcome()
-        for kind, *values in wave.records(
-            self._persist(lambda: self.client.get(address)) if address else b""
+        is_needed = len(self._unfinished) > self._slots
+        if is_needed and time.monotonic() - self._counted_at > _COUNT_SECONDS:
+            self._counted_at = math.inf
+            threading.Thread(target=count, daemon=True).start()
+        return self._slots
+
+    def _send_calls(self) -> None:
+        waiting = self._scheduler.waiting
+        while waiting and (waiting[0].future is None or waiting[0].future.cancelled()):
+            self._forget(waiting.popleft())
+        if not waiting:
+            return
+
+        takers = [it for it in self._processes.items() if it[1].is_ready and not it[1].is_leaving]
+        share = math.ceil(len(self._unfinished) / max(len(takers), 1))
+        for number, process in sorted(takers, key=lambda it: len(it[1].queue.calls)):
+            first, was_idle = process.queue.next_number, not process.queue.calls
+            calls, canceled = self._scheduler.take(process.queue, share)
+            for call in canceled:
+                self._forget(call)
+            if calls:
+                process.woken_at = time.monotonic() if was_idle else None
+                self._send(number, process, first, calls)
+
+    def _send(self, number: int, process: _Process, first: int, calls: list[Call]) -> None:
+        items, blobs, function = [], [], None
+        for call in calls:
+            call.future.job = process.job
+            if call.function is not function:
+                function = call.function
+                blobs += function.blobs()
+            is_known = function is process.function or function == process.function
+            process.function = function
+            items.append((None if is_known else function.plain(), call.arguments.plain()))
+            blobs += call.arguments.blobs()
+
+        process.has_run_calls = True
+        header = frames.CALLS_HEADER.pack(first, len(calls))
+        content = frames.frame(frames.CALLS, header, pickle.dumps(items, 4))
+        self._link.send_to(number, max(call.submitted_at for call in calls), blobs, content)
+
+    def _dismiss(self, number: int, process: _Process) -> None:
+        if not process.is_leaving:
+            process.is_leaving = True
+            self._link.send_to(number, 0, [], frames.frame(frames.LEAVE))
+
+    def _receive(self) -> None:
+        for kind, number, body in self._link.receive():
+            if kind == frames.FRAMES:
+                process = self._processes[number]
+                for kind, content in frames.take_frames(bytearray(body)):
+                    self._on_frame(number, process, kind, content)
+            elif kind == frames.ATTACHED:
+                self._on_attached(number, json.loads(body))
+            elif kind == frames.GONE:
+                self._on_gone(self._processes.pop(number, None), **json.loads(body))
+            elif kind == frames.NOTE:
+                print_note(body.decode())
+            elif kind == frames.WARNING:
+                log.warning("ziggurat: %s", body.decode())
+            elif kind == frames.STARTED:
+                self._has_started = True
+
+    def _on_attached(self, number: int, about: dict[str, Any]) -> None:
+        settings = self.settings
+        queue = ProcessQueue(credit=settings.max_tasks_per_child or math.inf)
+        job = Job(self.project.client, about["id"], about["number"])
+        self._processes[number] = _Process(job, queue)
+
+        setup = {
+            **self._setup,
+            "initializer": settings.initializer and settings.initializer.plain(),
+            "logging": forwarding.describe_loggers(),
+            "refers_to_classes": True,
+        }
+        header = frames.SETUP_HEADER.pack(settings.idle_timeout, settings.time_limit or 0)
+        content = frames.frame(frames.SETUP, header, pickle.dumps(setup, 4))
+
+        # The script and the initializer see the files that the next call does.
+        submitted_at = self._scheduler.waiting[0].submitted_at if self._scheduler.waiting else 0
+        blobs = settings.initializer.blobs() if settings.initializer else []
+        self._link.send_to(number, submitted_at, blobs, content)
+
+    def _on_frame(self, number: int, process: _Process, kind: int, body: bytes) -> None:
+        if kind == frames.RESULT:
+            self._on_result(process, body)
+            if not process.queue.credit and not process.queue.calls:
+                self._dismiss(number, process)
+        elif kind == frames.PART:
+            process.parts.append(body)
+        elif kind == frames.OUTPUT and process.has_imported:
+            process.printer.add(body[0], body[1:])
+        elif kind == frames.LOG:
+            thread, is_last = frames.LOG_HEADER.unpack_from(body)
+            process.records[thread] += body[frames.LOG_HEADER.size :]
+            if is_last:
+                forwarding.handle(process.records.pop(thread))
+        elif kind == frames.RETURNED:
+            calls = [process.queue.remove(it) for it in array.array("Q", body)]
+            process.queue.credit += len(calls)
+            process.queue.is_slow = True
+            # Only a process that is leaving returns the call that would run next.
+            process.is_leaving |= not process.queue.calls
+            self._queue_again(calls)
+        else:
+            self._on_state(process, kind, body)
+
+    def _on_state(self, process: _Process, kind: int, body: bytes) -> None:
+        text = body.decode(errors="replace")
+        if kind == frames.IMPORTED:
+            process.has_imported = True
+        elif kind == frames.READY:
+            process.printer.flush(None)
+            process.is_ready, self._failed_starts = True, 0
+        elif kind == frames.ERROR:
+            process.error = CallError(text)
+        elif kind == frames.OPEN_FILE:
+            process.open_file = text
+        elif kind == frames.ENDED:
+            process.crash, process.is_leaving = (bool(body[0]), text[1:]), True
+        elif kind == frames.BYE:
+            process.is_leaving = True
+            if process.error is not None:
+                late = CallError(f"after its last call, a process has failed: {process.error}")
+                self._fail_late(late)
+        elif kind == frames.WARNING and text not in self._warned:
+            self._warned.add(text)
+            log.warning("ziggurat: %s", text)
+
+    def _fail_late(self, error: CallError) -> None:
+        self._late_error = self._late_error or error
+        _failed.add(self)
+
+    def _on_result(self, process: _Process, body: bytes) -> None:
+        number, is_ok, seconds = frames.RESULT_HEADER.unpack_from(body)
+        call = process.queue.remove(number)
+        process.queue.is_slow = False
+        self._scheduler.measured(call.kind, seconds)
+        if process.woken_at is not None and not process.queue.calls:
+            self._scheduler.measured_round_trip(time.monotonic() - process.woken_at - seconds)
+        process.woken_at = None
+
+        content = body[frames.RESULT_HEADER.size :]
+        if process.parts:
+            content, process.parts = b"".join([*process.parts, content]), []
+        value, error = unpickled(is_ok, content)
+        if process.error is not None:
+            process.error.__context__ = error
+            error, process.error = process.error, None
+            self._refused.append(call.future)
+            _failed.add(self)
+
+        process.printer.flush(call.future)
+        self._end(call, value, error)
+
+    def _flush_output(self, process: _Process) -> None:
+        call = process.queue.first()
+        process.printer.flush(call and call.future)
+
+    def _on_gone(self, process: Optional[_Process], chunk: str, cause: str, line: str) -> None:
+        self._wanted = None
+        hint = f"See: zg job logs {chunk}"
+        is_stopped = process is not None and process.is_stopped
+        if cause == "canceled" and not is_stopped:
+            raise CallError(f"job {chunk} was canceled")
+
+        crash = process and process.crash
+        if (process is None or not process.is_ready) and cause not in ("left", "lost"):
+            self._failed_starts += 1
+            if cause != "input_missing" or self._failed_starts >= _LOSSES_MAX:
+                why = "a process took too much memory" if cause == "oom" else line
+                raise CallError(f"{why or 'a process has failed at its start'}. {hint}")
+        if process is None:
+            return
+
+        self._flush_output(process)
+        if process.open_file and cause != "left" and not is_stopped and not crash:
+            text = f"a process has vanished while {process.open_file} was open. {hint}"
+            self._fail_late(CallError(text))
+
+        calls = [call for call, _ in process.queue.calls.values()]
+        why = {
+            "oom": "took too much memory",
+            "input_missing": f"could not go on: {line}",
+        }.get(cause) or (crash[1] if crash else "lost its worker")
+        error = CallError(f"the process of this call {why}. {hint}")
+
+        if not calls or cause == "left" or is_stopped:
+            self._queue_again(calls)
+        elif (
+            crash and crash[0] and cause in ("failed", "oom") or cause == "oom" and len(calls) == 1
         ):
-            if kind == "call":
-                outcome.calls.append(tuple(values))
-            elif kind == "logs":
-                outcome.logs = list(itertools.zip_longest(*values, fillvalue=b""))
-            elif kind == "appended":
-                outcome.appended.append(tuple(values))
-            elif kind == "warning":
-                self._warn(values[0], once=values[0])
-            elif kind == "ended":
-                outcome.why = values[0]
-            outcome.is_ready |= kind == "ready"
-            outcome.is_done |= kind == "done"
-        return outcome
+            self._queue_again(calls[1:])
+            self._end(calls[0], None, error)
+        else:
+            self._suspect(calls, error)
 
-    def _measure(self, batch: Batch, outcome: _Outcome, row: dict[str, Any]) -> None:
-        durations = defaultdict(list)
-        for call, (_, _, seconds) in zip(batch.calls, outcome.calls):
-            durations[call.kind].append(seconds)
-        for kind, seconds in durations.items():
-            self.batcher.measured(
-                kind, seconds, was_late=outcome.is_done and len(outcome.calls) < len(batch.calls)
-            )
-        if outcome.is_done:
-            begin, end = (
-                datetime.fromisoformat(row[name].rstrip("Z"))
-                for name in ("started_at", "finished_at")
-            )
-            self.batcher.started_in(
-                max(0, (end - begin).total_seconds() - sum(map(sum, durations.values())))
-            )
+    def _suspect(self, calls: list[Call], error: CallError) -> None:
+        """Runs the calls of a process that has vanished again, each alone."""
+        for call in calls:
+            call.is_suspect = True
+            call.losses += len(calls) == 1
 
-    def _end(
-        self, call: Call, printed: tuple[bytes, bytes], value: Any, error: Optional[BaseException]
-    ) -> list[Call]:
-        """Completes the future of a call. Returns the call instead if it is to be retried."""
-        texts = [content.decode(errors="replace") for content in printed]
-        call.future.log += "".join(texts)
-        for text, stream in zip(texts, (sys.stdout, sys.stderr)):
-            # The program may have closed its streams, and its results are still wanted.
-            with contextlib.suppress(AttributeError, OSError, ValueError):
-                if text:
-                    stream.write(text)
-        if error is not None and call.failures < self.retries:
-            call.failures += 1
-            return [call]
-        with self._changed:
-            self._running.discard(call)
-            future, call.future = call.future, None
+        if calls[0].losses >= _LOSSES_MAX:
+            self._complete(calls.pop(0), None, error)
+        self._queue_again(calls)
+
+    def _queue_again(self, calls: list[Call]) -> None:
+        for call in reversed(calls):
+            if call.is_stopped:
+                self._complete(call, None, concurrent.futures.CancelledError())
+            else:
+                self._scheduler.waiting.appendleft(call)
+
+    def _end(self, call: Call, value: Any, error: Optional[BaseException]) -> None:
+        """Completes a call that has run, or retries it."""
+        if error is None or call.failures >= self.settings.retries:
+            return self._complete(call, value, error)
+
+        call.failures += 1
+        call.submitted_at = time.monotonic_ns() // 1_000
+        self._queue_again([call])
+
+    def _complete(self, call: Call, value: Any, error: Optional[BaseException]) -> None:
+        future = self._forget(call)
         # `stop` may have ended it.
         with contextlib.suppress(concurrent.futures.InvalidStateError):
             if error is None:
                 future.set_result(value)
             else:
                 future.set_exception(error)
-        return []
 
-    def _copy_files(self, running: _Wave, chunk: str) -> Optional[CallError]:
-        """Copies the files that calls have written into the folder, where a local pool would have
-        left them.
-        """
-        zg = self.client.zg()
-        if zg is None:
-            self._warn(
-                f"calls have written files, which stay on the cluster. See: zg job ls {chunk}",
-                once="files",
-            )
-            return None
-        try:
-            self._persist(lambda: zg.run("job", "get", chunk, ".", folder=running.folder))
-        except ZigguratError as error:
-            hint = (
-                "Delete the local files, send them with input=, or replace them: "
-                f"zg job get {chunk} . --force"
-            )
-            return CallError(
-                f"cannot copy the files that the process of this call has written: {error}. {hint}"
-            )
-        finally:
-            with contextlib.suppress(OSError):
-                os.remove(os.path.join(running.folder, RESULTS))
-        return None
-
-    def _append(self, running: _Wave, name: str, content: bytes, is_new: bool) -> None:
-        path = os.path.join(running.folder, name)
-        if is_new and content and not name.endswith(".log") and os.path.exists(path):
-            self._warn(
-                f"calls have appended to {name} without seeing its content, "
-                "so a header may be repeated",
-                once=name,
-            )
-        os.makedirs(os.path.dirname(path), exist_ok=True)
-        with open(path, "ab") as file:
-            file.write(content)
-
-    def _warn(self, text: str, once: str) -> None:
-        if once not in self._warned:
-            self._warned.add(once)
-            log.warning("ziggurat: %s", text)
+    def _forget(self, call: Call) -> CallFuture:
+        with self._lock:
+            self._unfinished.discard(call)
+            future, call.future = call.future, None
+        return future
 
 
-def _row(job: Job, number: int) -> dict[str, Any]:
-    row = job.chunk(number)
-    if row["outputs"] is None:
-        raise ZigguratError(
-            503, "no_storage", f"the gateway cannot read the results of job {job.number}"
-        )
-    return row
-
-
-def _unpickled(is_ok: bool, content: bytes) -> tuple[Any, Optional[BaseException]]:
-    """The value of a call, or its exception."""
-    if is_ok:
-        try:
-            return pickle.loads(content), None
-        except Exception as error:
-            return None, error
-    content, summary, text = pickle.loads(content)
-    try:
-        error = pickle.loads(content)
-    except Exception:
-        # Some exceptions cannot be pickled, or not be made from their own arguments.
-        error = RuntimeError(summary)
-    error.__cause__ = _RemoteTraceback(text)
-    return None, error
+def _blobs_of(call: Call) -> set[Blob]:
+    return {*call.function.blobs(), *call.arguments.blobs()}

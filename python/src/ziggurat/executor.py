@@ -1,38 +1,66 @@
 """Functions on a cluster, with the interface of `concurrent.futures`.
 
-`call.py` pickles the calls, `batch.py` decides which share a process, `dispatcher.py` submits and
-watches their jobs, and `runner.py` runs them. This file has the interface, and ends the work when
-the program ends.
+`call.py` pickles the calls, `schedule.py` decides which process gets them, `dispatcher.py` talks to
+the processes through a child `zg`, and `worker/` runs there. This file has the interface, and ends
+the work when the program ends.
 """
 
 from __future__ import annotations
 
 import atexit
+import collections
 import concurrent.futures
 import datetime
+import itertools
 import os
 import re
-import signal
 import sys
 import threading
 import time
 import weakref
-from typing import Any, Callable, Iterable, Iterator, Optional, Union
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Callable,
+    Container,
+    Iterable,
+    Iterator,
+    Optional,
+    TypeVar,
+    Union,
+)
 
 from . import progress as progress_bar
 from . import script
-from .batch import Batcher
-from .call import Call, CallFuture, Kind, Pickled, kind_of, pickled
-from .client import Client
-from .dispatcher import Dispatcher
+from .call import (
+    Call,
+    CallFuture,
+    Kind,
+    PickledCallable,
+    kind_of,
+    pickled,
+    pickled_arguments,
+    pickled_callable,
+)
+from .client import Client, log
+from .dispatcher import Dispatcher, ProcessSettings
+from .error import CallError
 from .project import Project
-from .wave import ProcessSettings
+from .worker.child import flush_output
+
+if TYPE_CHECKING:
+    from typing_extensions import ParamSpec
+
+    P = ParamSpec("P")
+
+T = TypeVar("T")
+Seconds = Union[float, str, datetime.timedelta]
 
 # The options of `zg submit` that an executor sets itself, or that have no meaning for calls. With
 # `cache`, a trusted worker could pass on a result that the worker of another account has made.
 _RESERVED = """array command shell program program_file noop entries param table
     each_line each_file each_row replace jobs output keep stdout stderr max_fails retry_on
-    retry_wait signal idempotency_key redundancy cache""".split()
+    retry_wait signal idempotency_key redundancy cache stdin host_stdin""".split()
 _UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
 
 # The dispatchers that may have work.
@@ -45,7 +73,7 @@ class Executor(concurrent.futures.Executor):
 
     `max_workers` limits the processes at a time [default: the cluster's CPUs], and
     `max_tasks_per_child` the calls in each. `initializer(*initargs)` runs at the start of each
-    process. `mp_context` is ignored.
+    process, which leaves after `idle_timeout` without a call. `mp_context` is ignored.
 
     A call that raises an exception or ends its process runs again up to `retries` times. One that
     takes longer than `time_limit`, in seconds or as in `"10m"`, fails with `CallError`.
@@ -64,7 +92,8 @@ class Executor(concurrent.futures.Executor):
         *,
         max_tasks_per_child: Optional[int] = None,
         retries: int = 0,
-        time_limit: Union[float, str, datetime.timedelta, None] = None,
+        time_limit: Optional[Seconds] = None,
+        idle_timeout: Seconds = 10,
         client: Optional[Client] = None,
         python: Optional[str] = None,
         **flags: Any,
@@ -79,93 +108,131 @@ class Executor(concurrent.futures.Executor):
             raise ValueError(f"retries must be 0 or more, not {retries!r}")
         if initializer is not None and not callable(initializer):
             raise TypeError("initializer must be a callable")
-        for name in filter(flags.__contains__, _RESERVED):
-            raise TypeError(f"an executor does not take the option {name}; use Client.submit")
+        check_options(flags)
 
         self.client = client or Client()
         self._max_workers = max_workers
-        self._imports_script = script.is_importable()
-        start = (
-            None
-            if initializer is None
-            else pickled((initializer, tuple(initargs)), self._imports_script)
+        imports_script = script.is_importable()
+        start = initializer and pickled((initializer, tuple(initargs)), imports_script)
+        self._settings = ProcessSettings(
+            max_workers=max_workers,
+            max_tasks_per_child=max_tasks_per_child,
+            retries=retries,
+            imports_script=imports_script,
+            initializer=start,
+            time_limit=None if time_limit is None else _seconds("time_limit", time_limit),
+            idle_timeout=_seconds("idle_timeout", idle_timeout),
         )
-        settings = ProcessSettings(self._imports_script, start, _seconds(time_limit))
-        project = Project(self.client, python, flags)
-        batcher = Batcher(max_workers, max_tasks_per_child)
-        self._dispatcher = Dispatcher(project, batcher, settings, retries)
+        self._python, self._flags = python, flags
         # The last function, so that the calls of a loop share one copy.
-        self._function: Optional[Pickled] = None
+        self._function: Optional[PickledCallable] = None
+        self._lock = threading.Lock()
+        self._start()
 
+    def _start(self) -> None:
+        project = Project(self.client, self._python, self._flags)
+        self._dispatcher = Dispatcher(project, self._settings)
         _dispatchers.add(self._dispatcher)
         weakref.finalize(self, self._dispatcher.close).atexit = False
-        for number in (signal.SIGTERM, signal.SIGHUP):
-            if (
-                threading.current_thread() is threading.main_thread()
-                and signal.getsignal(number) == signal.SIG_DFL
-            ):
-                signal.signal(number, _on_terminate)
+        # `None` after the first submit.
+        self._surroundings: Optional[tuple] = (os.getcwd(), dict(os.environ))
 
-    def submit(self, fn: Callable, /, *args: Any, **kwargs: Any) -> CallFuture:
-        """Calls a function.
+    def _follow_surroundings(self) -> None:
+        """The processes of a local pool get the directory and variables of its first submit."""
+        with self._lock:
+            before, is_usable = self._surroundings, self._dispatcher.is_usable()
+            if before not in (None, (os.getcwd(), os.environ)) and is_usable:
+                self._dispatcher.close()
+                self._start()
+            self._surroundings = None
 
-        Calls that are submitted soon after each other are batched like those of `map`.
-        """
-        return self._submit(fn, kind_of(fn), [(args, kwargs)])[0]
+    def submit(  # type: ignore[override]
+        self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> CallFuture[T]:
+        """Calls a function. It is pickled each time, with the globals that it uses."""
+        return next(self._submit(fn, kind_of(fn), [[(args, kwargs)]]))[0]
 
-    def map(  # type: ignore[override]
+    def map(
         self,
-        fn: Callable,
-        *iterables: Iterable,
+        fn: Callable[..., T],
+        *iterables: Iterable[Any],
         timeout: Optional[float] = None,
         chunksize: int = 1,
+        buffersize: Optional[int] = None,
         progress: bool = False,
-    ) -> Iterator[Any]:
+    ) -> Iterator[T]:
         """Calls a function for each item, and returns the results in order.
 
-        `chunksize` has no effect, because batches size themselves. `progress` shows a bar.
+        `buffersize` limits the calls whose results have not been returned. `chunksize` has no
+        effect, because short calls are sent in groups anyway. `progress` shows a bar.
         """
         if isinstance(chunksize, int) and chunksize < 1:
             raise ValueError("chunksize must be >= 1.")
+        if buffersize is not None and not isinstance(buffersize, int):
+            raise TypeError("buffersize must be an integer or None")
+        if buffersize is not None and buffersize < 1:
+            raise ValueError("buffersize must be None or > 0")
+        if buffersize is not None and progress:
+            raise ValueError("progress needs the number of all calls, so leave out buffersize")
+
         end = None if timeout is None else time.monotonic() + timeout
-        futures = self._submit(fn, kind_of(fn), ((arguments, {}) for arguments in zip(*iterables)))
+        items = ((arguments, {}) for arguments in zip(*iterables))
+        first = itertools.islice(items, buffersize)
+        groups = self._submit(fn, kind_of(fn), itertools.chain([first], ([it] for it in items)))
+        futures = next(groups)
         if progress and futures:
             progress_bar.show(futures)
-        return _results(futures, end)
+        return _results(collections.deque(futures), groups if buffersize else iter(()), end)
 
     def _submit(
-        self, fn: Callable, kind: Kind, arguments: Iterable[tuple[tuple, dict]]
-    ) -> list[CallFuture]:
+        self, fn: Callable, kind: Kind, groups: Iterable[Iterable[tuple[tuple, dict]]]
+    ) -> Iterator[list[CallFuture]]:
+        """Submits one group of arguments in each step, and yields their futures."""
         if self._dispatcher.pid != os.getpid():
             raise RuntimeError(
                 "this executor belongs to another process; create one in this process"
             )
 
-        futures = []
-        calls = []
-        function = None
-        for packed in arguments:
-            futures.append(CallFuture())
-            try:
-                if function is None:
-                    function = pickled(fn, self._imports_script)
-                    function = self._function = (
-                        self._function if function == self._function else function
-                    )
-                calls.append(
-                    Call(futures[-1], kind, function, pickled(packed, self._imports_script))
-                )
-            except Exception as error:
-                futures[-1]._begin()
-                futures[-1].set_exception(error)
+        if self._surroundings is not None:
+            self._follow_surroundings()
 
-        self._dispatcher.add(calls)
-        return futures
+        imports_script, function = self._settings.imports_script, None
+        for group in groups:
+            futures, calls = [], []
+            stop = self._dispatcher.stop_call
+            for positional, named in group:
+                future: CallFuture = CallFuture()
+                future._stop = stop
+                futures.append(future)
+                try:
+                    function = function or self._pickled(fn)
+                    arguments = pickled_arguments(positional, named, imports_script)
+                    calls.append(Call(future, kind, function, arguments))
+                except (Exception, SystemExit) as error:
+                    future._begin()
+                    future.set_exception(error)
+
+            self._dispatcher.add(calls)
+            yield futures
+
+    def _pickled(self, fn: Callable) -> PickledCallable:
+        function = pickled_callable(fn, self._settings.imports_script)
+        if function != self._function:
+            self._function = function
+        return self._function
+
+    def restart(self) -> None:
+        """Waits for all calls, and takes today's code, environment and variables for later ones."""
+        try:
+            self.shutdown()
+        finally:
+            self._start()
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Takes no more calls.
 
         `cancel_futures` cancels those that are not running. Ctrl-C while waiting cancels all.
+        Raises `CallError` if files have not come back, unless a future has already shown that.
         """
         self._dispatcher.close(cancel_futures)
         if wait:
@@ -185,26 +252,39 @@ class Executor(concurrent.futures.Executor):
         return False
 
 
-def _seconds(limit: Union[float, str, datetime.timedelta, None]) -> Optional[float]:
-    seconds = limit.total_seconds() if isinstance(limit, datetime.timedelta) else limit
+def check_options(flags: dict[str, Any], allowed: Container[str] = ()) -> None:
+    for name in flags:
+        if name in _RESERVED and name not in allowed:
+            raise TypeError(f"calls do not take the option {name}; use Client.submit")
+
+
+def _seconds(name: str, value: Seconds) -> float:
+    seconds = value.total_seconds() if isinstance(value, datetime.timedelta) else value
     part = r"(\d+(?:\.\d+)?)(ms|s|m|h|d)"
-    if isinstance(limit, str):
-        parts = re.findall(part, limit) if re.fullmatch(f"(?:{part})+", limit) else []
+    if isinstance(seconds, str):
+        parts = re.findall(part, seconds) if re.fullmatch(f"(?:{part})+", seconds) else []
         seconds = sum(float(number) * _UNITS[unit] for number, unit in parts)
-    if seconds is not None and not seconds > 0:
+    if not seconds > 0:
         raise ValueError(
-            f"time_limit must be a positive time such as 90, '90s' or '1h30m', not {limit!r}"
+            f"{name} must be a positive time such as 90, '90s' or '1h30m', not {value!r}"
         )
     return seconds
 
 
-def _results(futures: list[CallFuture], end: Optional[float]) -> Iterator[Any]:
+def _results(
+    futures: collections.deque[CallFuture], later: Iterator[list[CallFuture]], end: Optional[float]
+) -> Iterator[Any]:
+    """`later` submits a further call whenever a result is returned."""
     try:
-        futures.reverse()
         while futures:
-            futures[-1].exception(None if end is None else end - time.monotonic())
+            futures += next(later, ())
+            futures[0].exception(None if end is None else end - time.monotonic())
             # Results are not kept after they were returned.
-            yield futures.pop().result()
+            yield futures.popleft().result()
+    except KeyboardInterrupt:
+        for future in futures:
+            future.stop()
+        raise
     finally:
         for future in futures:
             future.cancel()
@@ -217,27 +297,25 @@ def _wait(dispatcher: Dispatcher) -> None:
         dispatcher.stop()
         raise
 
-
-def _own_dispatchers() -> list[Dispatcher]:
-    """Without those that a forked process has inherited."""
-    return [dispatcher for dispatcher in _dispatchers if dispatcher.pid == os.getpid()]
-
-
-def _on_terminate(number: int, frame: Any) -> None:
-    signal.signal(number, signal.SIG_DFL)
-    for dispatcher in _own_dispatchers():
-        dispatcher.cancel_jobs()
-    os.kill(os.getpid(), number)
+    error = dispatcher.take_loss()
+    if error is not None:
+        raise error
 
 
 @atexit.register
 def _on_exit() -> None:
     """Waits for the calls, as a local pool does, unless an exception has ended the program."""
-    dispatchers = _own_dispatchers()
+    # A forked process has inherited those of its parent.
+    dispatchers = [dispatcher for dispatcher in _dispatchers if dispatcher.pid == os.getpid()]
     try:
         for dispatcher in [] if hasattr(sys, "last_value") else dispatchers:
             dispatcher.close()
-            dispatcher.wait()
+            _wait(dispatcher)
+    except CallError as error:
+        # An exception in an exit handler would leave the exit code at 0.
+        log.error("ziggurat: %s", error)
+        flush_output()
+        os._exit(1)
     finally:
         for dispatcher in dispatchers:
             dispatcher.stop()

@@ -8,13 +8,37 @@ with joblib.parallel_config("ziggurat", n_jobs=100):
 
 from __future__ import annotations
 
-from typing import Any, Callable, Optional
+import functools
+import os
+import time
+from typing import Any, Callable, NamedTuple, Optional
 
 from joblib.parallel import AutoBatchingMixin, ParallelBackendBase, register_parallel_backend
 
 from .call import CallFuture, kind_of
 from .client import Client
 from .executor import Executor
+
+# The options of joblib's own backends, by the names that an executor has for them.
+_OPTIONS = {
+    "initializer": "initializer",
+    "initargs": "initargs",
+    "idle_worker_timeout": "idle_timeout",
+    "maxtasksperchild": "max_tasks_per_child",
+}
+# Those that only tune how data reaches local processes.
+_TUNING = {"max_nbytes", "temp_folder", "mmap_mode", "prefer", "require", "verbose", "context"}
+
+
+class _IdleExecutor(NamedTuple):
+    executor: Executor
+    # All that it was made from.
+    key: tuple
+    since: float
+
+
+# The executor of the last `Parallel`. The next one uses it while its processes are there.
+_idle: list[_IdleExecutor] = []
 
 
 class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
@@ -23,10 +47,6 @@ class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
     supports_retrieve_callback = True
     supports_timeout = True
     default_n_jobs = -1
-    # Seconds of work in a batch. Each is a process of its own, which has to import the modules of
-    # its calls.
-    MIN_IDEAL_BATCH_DURATION = 2.0
-    MAX_IDEAL_BATCH_DURATION = 10.0
 
     def __init__(
         self,
@@ -35,7 +55,11 @@ class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
         **options: Any,
     ):
         super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
-        self._options, self._executor, self._n_jobs = options, None, None
+        if inner_max_num_threads is not None:
+            raise ValueError("the backend ziggurat takes cpus= instead of inner_max_num_threads=")
+        self._options = {_OPTIONS.get(name, name): value for name, value in options.items()}
+        self._executor: Optional[Executor] = None
+        self._key: tuple = ()
 
     def effective_n_jobs(self, n_jobs: Optional[int]) -> int:
         """The number of calls at a time. -1 = as many as the cluster has CPUs."""
@@ -45,19 +69,29 @@ class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
             return n_jobs
         # With 1, joblib would run the calls on this machine.
         cpus, gpus = float(self._options.get("cpus", 1)), float(self._options.get("gpus", 0))
-        return max(2, self._client().count_slots(cpus, gpus))
+        return max(2, (self._options.get("client") or _client()).count_slots(cpus, gpus))
 
-    def configure(self, n_jobs: int = 1, parallel: Any = None, **_: Any) -> int:
-        self.parallel, self._n_jobs = (
-            parallel,
-            n_jobs if n_jobs is not None and n_jobs > 0 else None,
+    def configure(self, n_jobs: int = 1, parallel: Any = None, **options: Any) -> int:
+        for name in options.keys() - _OPTIONS.keys() - _TUNING:
+            raise TypeError(f"the backend ziggurat does not take {name}= from Parallel")
+        if options.get("mmap_mode") in ("r+", "w+"):
+            raise ValueError("calls on a cluster cannot write to shared arrays: remove mmap_mode=")
+
+        own = {_OPTIONS[name]: value for name, value in options.items() if name in _OPTIONS}
+        max_workers = n_jobs if n_jobs is not None and n_jobs > 0 else None
+        self.parallel = parallel
+        self._key = (
+            {"max_workers": max_workers, **self._options, **own},
+            os.getcwd(),
+            {**os.environ},
         )
         return self.effective_n_jobs(n_jobs)
 
     def submit(self, func: Callable, callback: Optional[Callable] = None) -> CallFuture:
         # `func` is a batch, whose job is named after its first function.
         items = getattr(func, "items", None)
-        future = self._open()._submit(func, kind_of(items[0][0] if items else func), [((), {})])[0]
+        kind = kind_of(items[0][0] if items else func)
+        (future,) = next(self._open()._submit(func, kind, [[((), {})]]))
         if callback is not None:
             future.add_done_callback(callback)
         return future
@@ -70,7 +104,7 @@ class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
 
     def terminate(self) -> None:
         if self._executor is not None:
-            self._executor.shutdown(wait=False)
+            _idle[:] = [_IdleExecutor(self._executor, self._key, time.monotonic())]
             self._executor = None
         self.reset_batch_stats()
 
@@ -81,15 +115,30 @@ class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
 
     def _open(self) -> Executor:
         if self._executor is None:
-            self._executor = Executor(
-                **{"max_workers": self._n_jobs, **self._options, "client": self._client()}
-            )
+            options = self._key[0]
+            client = options.get("client") or _client()
+            self._executor = _take_idle(self._key) or Executor(**{**options, "client": client})
         return self._executor
 
-    def _client(self) -> Client:
-        if self._options.get("client") is None:
-            self._options["client"] = Client()
-        return self._options["client"]
+
+@functools.lru_cache(maxsize=1)
+def _client_for(*_: Optional[str]) -> Client:
+    return Client()
+
+
+def _client() -> Client:
+    return _client_for(*map(os.environ.get, ["ZG_URL", "ZG_TOKEN", "ZG_CLUSTER"]))
+
+
+def _take_idle(key: tuple) -> Optional[Executor]:
+    try:
+        executor, made_from, since = _idle.pop()
+        is_same = made_from == key
+    except (IndexError, ValueError):
+        # Arrays among the arguments of an initializer cannot be compared.
+        return None
+    is_recent = time.monotonic() - since < executor._settings.idle_timeout
+    return executor if is_same and is_recent and executor._dispatcher.is_usable() else None
 
 
 register_parallel_backend("ziggurat", ZigguratBackend)

@@ -8,13 +8,9 @@ from __future__ import annotations
 
 import os
 import sys
-import time
 from typing import Any, Iterable, Optional
 
 from .client import Client
-
-# The cluster deletes unused files after a day, so a definition is renewed after this many seconds.
-_AGE_MAX = 3_600
 
 
 class Project:
@@ -28,45 +24,46 @@ class Project:
         self.client, self.flags, self.folder = client, flags, os.getcwd()
         self.sends_python = python is None and "image" not in flags
         self.python = python or (sys.executable if self.sends_python else "python3")
-        self._definition: dict[str, Any] = {}
-        self._defined_at = 0.0
-
-    def current(self, may_have_changed: bool) -> dict[str, Any]:
-        """Returns the definition of a job without a command, for the files as they are now."""
-        now = time.monotonic()
-        if may_have_changed or not self._definition or now - self._defined_at > _AGE_MAX:
-            self.folder = os.getcwd()
-            self._definition = self.define()
-            self._defined_at = now
-        return self._definition
+        # The variables that `zg` must not see.
+        self.unset = () if self.sends_python else ("VIRTUAL_ENV", "CONDA_PREFIX", "PYTHONHOME")
 
     def libraries(self) -> tuple[str, ...]:
         """The beginnings of the paths outside the folder from which this program imports."""
         return tuple(path.rstrip("/") + "/" for path in [*search_path(), sys.prefix])
 
-    def define(self, names: Iterable[str] = (), **more: Any) -> dict[str, Any]:
-        """Stores a view, with the files that `names` lists, and returns the definition of a job
-        without a command. `more` are further options.
+    def request(self, names: Iterable[str] = (), **more: Any) -> dict[str, Any]:
+        """The request from which `zg` takes a view, with the files that `names` lists.
+
+        `more` are further options. Its command and `variables` are replaced afterwards.
         """
-        own = {**variables(more.get("env")), **variables(self.flags.get("env"))}
-        inputs = [*listed(self.flags.get("input")), *more.get("input", [])]
-        request = {**self.flags, **more, "input": inputs, "env": own}
-        if self.client.zg() is None:
-            return self.client.define(request)
-
         # zg sends the directories of this variable. The workers get them from `sys.path` instead.
-        request["env"] = {"PYTHONPATH": os.pathsep.join(search_path()), **own}
-        request["command"] = [self.python if self.sends_python else "true", *names]
+        own = {"PYTHONPATH": os.pathsep.join(search_path()), **self._own_variables(more)}
+        return {
+            **self.flags,
+            **more,
+            "input": [*listed(self.flags.get("input")), *more.get("input", [])],
+            "env": own,
+            "command": [self.python if self.sends_python else "true", *names],
+        }
 
-        unset = () if self.sends_python else ("VIRTUAL_ENV", "CONDA_PREFIX", "PYTHONHOME")
-        definition = self.client.define(request, folder=self.folder, unset=unset)
+    def variables(self, **more: Any) -> dict[str, Optional[str]]:
+        """The variables that the job has instead of those of its request. `None` removes one."""
+        replaced: dict[str, Optional[str]] = {} if self.sends_python else {"PATH": None}
+        replaced["PYTHONPATH"] = None if "image" in self.flags else os.environ.get("PYTHONPATH")
+        own = self._own_variables(more)
+        return {name: value for name, value in replaced.items() if name not in own}
+
+    def _own_variables(self, more: dict[str, Any]) -> dict[str, Optional[str]]:
+        return {**variables(more.get("env")), **variables(self.flags.get("env"))}
+
+    def define(self, names: Iterable[str] = (), **more: Any) -> dict[str, Any]:
+        """Stores a view, and returns the definition of a job without a command."""
+        request = self.request(names, **more)
+        definition = self.client.define(request, folder=self.folder, unset=self.unset)
         del definition["command"]
 
-        sent = definition.setdefault("env", {})
-        for name in {"PYTHONPATH", *(() if self.sends_python else ["PATH"])}.difference(own):
-            sent.pop(name, None)
-        if "PYTHONPATH" in os.environ and "image" not in request:
-            sent.setdefault("PYTHONPATH", os.environ["PYTHONPATH"])
+        sent = {**definition.get("env", {}), **self.variables(**more)}
+        definition["env"] = {name: value for name, value in sent.items() if value is not None}
         return definition
 
 

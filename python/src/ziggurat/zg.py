@@ -58,6 +58,19 @@ class Zg:
             stderr=errors,
         )
 
+    def start_detached(
+        self, *arguments: str, socket: Any, errors: BinaryIO, unset: tuple[str, ...]
+    ) -> subprocess.Popen:
+        """Starts a command with a socket as its input. No signal of a terminal reaches it."""
+        return subprocess.Popen(
+            [*self._command, *arguments],
+            env=self._variables(unset),
+            stdin=socket,
+            stdout=subprocess.DEVNULL,
+            stderr=errors,
+            start_new_session=True,
+        )
+
     def _variables(self, unset: tuple[str, ...] = ()) -> dict[str, str]:
         variables = {name: value for name, value in os.environ.items() if name not in unset}
         if self._token is not None:

@@ -1,19 +1,24 @@
-"""What the executor does beyond a local pool: batches, options, outages and its program's end."""
+"""What the executor does beyond a local pool: options, files, limits and its program's end."""
 
+import atexit
 import concurrent.futures
+import contextlib
 import functools
+import importlib
+import itertools
 import os
 import shutil
 import signal
-import socket
+import sqlite3
 import subprocess
 import sys
-import threading
+import tempfile
 import time
-from urllib.parse import urlsplit
+from pathlib import Path
 
 import numpy
 import pytest
+import ziggurat
 from ziggurat import CallError, Client, Executor
 
 client = Client()
@@ -46,10 +51,61 @@ def busy():
     job.cancel()
 
 
-def test_short_calls_share_a_few_processes_although_the_cluster_is_full():
-    client.submit(["sleep", "2"], array="1-5", no_input=True)
-    with Executor() as executor:
-        assert len(set(executor.map(process, range(10_000)))) < 40
+def test_processes_stay_and_run_their_initializer_once():
+    def load():
+        os.environ["LOADS"] = os.environ.get("LOADS", "") + "x"
+
+    with Executor(2, initializer=load) as executor:
+        seen = {
+            result
+            for _ in range(8)
+            for result in executor.map(lambda _: (process(), os.environ["LOADS"]), range(1_000))
+        }
+    assert len(seen) <= 2 and {loads for _, loads in seen} == {"x"}
+
+
+def test_an_idle_process_leaves_and_a_later_one_has_the_same_code():
+    Path("model.py").write_text("def f(): return 1")
+    model = importlib.import_module("model")
+
+    with Executor(1, idle_timeout=0.5) as executor:
+        first = executor.submit(model.f)
+        assert first.result() == 1
+        Path("model.py").write_text("def f(): return 101")
+        first.job.wait(60)
+
+        second = executor.submit(model.f)
+        assert second.result() == 1 and second.job != first.job
+        executor.restart()
+        assert executor.submit(model.f).result() == 101
+
+
+def test_a_process_is_asked_for_each_waiting_call():
+    def waiting():
+        return sum(job["chunks"]["total"] for job in client.jobs() if job["name"] == "abs")
+
+    executor = Executor(100, gpus=1, wait_for_workers=True)
+    futures = [executor.submit(abs, number) for number in range(30)]
+    until(lambda: waiting() == 30)
+    futures += [executor.submit(abs, number) for number in range(1_000)]
+    until(lambda: waiting() == 100)
+    executor.terminate_workers()
+
+
+def test_a_long_call_prints_at_once_and_can_be_stopped_alone():
+    def train(name):
+        print("epoch 1")
+        time.sleep(1000 if name == "long" else 4)
+        return name
+
+    with Executor(2) as executor:
+        long, other = executor.submit(train, "long"), executor.submit(train, "other")
+        until(lambda: long.log == other.log == "epoch 1\n")
+        long.stop()
+
+        assert isinstance(long.exception(30), concurrent.futures.CancelledError)
+        assert (other.result(), other.log) == ("other", "epoch 1\n")
+        assert executor.submit(abs, -1).result() == 1
 
 
 def test_slow_calls_after_fast_ones_are_spread():
@@ -57,10 +113,10 @@ def test_slow_calls_after_fast_ones_are_spread():
         ran_in = list(
             executor.map(lambda seconds: time.sleep(seconds) or process(), [0] * 8 + [0.6] * 16)
         )
-    assert max(map(ran_in[8:].count, ran_in)) <= 3
+    assert max(map(ran_in[8:].count, ran_in)) <= 8
 
 
-def test_repeated_submits_are_batched_and_store_a_large_buffer_once():
+def test_each_call_gets_its_own_copy_of_a_large_buffer():
     array, text = numpy.arange(1e6), os.urandom(2_000_000)
     with Executor() as executor:
         futures = [
@@ -68,14 +124,7 @@ def test_repeated_submits_are_batched_and_store_a_large_buffer_once():
             for i in range(100)
         ]
         assert [future.result() for future in futures] == [2e6 + i for i in range(100)]
-        inputs = {
-            word
-            for job in jobs_of(futures)
-            for word in job["spec"]["input"]
-            if ":.ziggurat/" in word
-        }
-        assert len([word for word in inputs if not word.endswith(("/code", "/calls"))]) == 2
-        assert len(jobs_of(futures)) < 20
+
         # A change between the sampled ends is noticed, and a call's own change stays in that call.
         array[500_000] = -1
 
@@ -115,7 +164,7 @@ def test_a_call_that_ends_its_process_reruns_no_neighbour():
         int(word) for job in numbers for word in zg("job", "logs", str(job)).split()
     ) == list(range(300))
     explained = zg("job", "explain", str(futures[5].job.number))
-    assert "calls failed: ZeroDivisionError" in explained and futures[5].job.info()["name"] == "run"
+    assert "ZeroDivisionError" in explained and futures[5].job.info()["name"] == "run"
 
 
 def test_a_call_that_takes_too_much_memory_fails_alone():
@@ -157,6 +206,189 @@ def test_a_write_comes_back_or_fails(tmp_path):
     assert "read-only" in str(assign.exception())
 
 
+def test_of_two_calls_that_change_one_file_the_later_raises():
+    def append(number):
+        with open("rows.txt", "a") as file:
+            file.write(f"{number}\n")
+        time.sleep(3)
+
+    with Executor(2) as executor:
+        futures = [executor.submit(append, number) for number in range(2)]
+        (failed,) = [future for future in futures if future.exception()]
+
+    assert isinstance(failed.exception(), CallError) and "rows.txt" in str(failed.exception())
+    assert Path("rows.txt").read_text() == f"{1 - futures.index(failed)}\n"
+
+
+def test_a_call_does_not_replace_what_the_program_has_written_meanwhile():
+    Path("state").write_text("old")
+    with Executor(1) as executor:
+        future = executor.submit(lambda: [print("in"), time.sleep(3), Path("state").write_text("")])
+        until(lambda: future.log)
+        Path("state").write_text("mine")
+
+        assert "state" in str(future.exception()) and Path("state").read_text() == "mine"
+
+
+def test_files_that_were_refused_are_reported_even_if_no_future_is_read():
+    def claim(_):
+        os.remove("task")
+        time.sleep(3)
+
+    Path("task").write_text("1")
+    with pytest.raises(CallError, match="task"), Executor(2) as executor:
+        executor.map(claim, range(2))
+
+
+def test_a_call_cannot_change_a_database_that_the_program_has_open():
+    def insert():
+        with contextlib.closing(sqlite3.connect("open.db")) as database, database:
+            database.execute("insert into rows values (1)")
+
+    database = sqlite3.connect("open.db")
+    database.executescript("pragma journal_mode = wal; create table rows (number)")
+    with Executor(1) as executor:
+        assert "locked" in str(executor.submit(insert).exception())
+        database.close()
+        executor.submit(insert).result()
+
+    assert sqlite3.connect("open.db").execute("select * from rows").fetchall() == [(1,)]
+
+
+def test_a_script_that_a_call_writes_is_data_and_an_edit_warns_at_once(caplog):
+    def read(name):
+        time.sleep(0.5)
+        return Path(name).read_text()
+
+    for name in ("made.py", "edited.py"):
+        Path(name).write_text("old")
+    with Executor(2) as executor:
+        executor.submit(Path("made.py").write_text, "new").result()
+        Path("edited.py").write_text("new")
+
+        assert list(executor.map(read, ["made.py"] * 6 + ["edited.py"])) == ["new"] * 6 + ["old"]
+    assert "edited.py' has changed" in caplog.text and "made.py" not in caplog.text
+
+
+def test_calls_share_a_cache_of_joblib():
+    import joblib
+
+    def square(number):
+        time.sleep(2)
+        return joblib.Memory("cache", verbose=0).cache(numpy.square)(number)
+
+    with Executor(3) as executor:
+        assert list(executor.map(square, range(3))) == [0, 1, 4]
+
+
+def test_rows_in_one_database_are_all_there_or_their_calls_raise():
+    def insert(number):
+        with sqlite3.connect("rows.db") as database:
+            database.execute("insert into rows values (?)", [number])
+        time.sleep(0.5)
+
+    sqlite3.connect("rows.db").execute("create table rows (number)").connection.close()
+    with Executor(3) as executor:
+        futures = [executor.submit(insert, number) for number in range(8)]
+        succeeded = [(it,) for it in range(8) if not futures[it].exception()]
+
+    rows = sqlite3.connect("rows.db").execute("select * from rows order by number").fetchall()
+    assert rows and rows == succeeded
+
+
+def test_a_write_to_the_temporary_directory_of_the_program_raises():
+    def write(folder):
+        os.makedirs(folder, exist_ok=True)
+        Path(folder, "result").write_text("1")
+
+    with Executor() as executor:
+        for parent in ("/tmp", "/var/tmp", "/dev/shm"):
+            with pytest.raises(CallError, match=f"{parent}/.*/result"):
+                executor.submit(write, tempfile.mkdtemp(dir=parent)).result()
+
+
+def test_an_open_file_is_flushed_and_its_last_bytes_come_back_at_the_end():
+    def write(line):
+        if not hasattr(sys, "journal"):
+            sys.journal = open("journal", "w")
+            atexit.register(sys.journal.write, "end\n")
+        sys.journal.write(line)
+
+    with Executor(1) as executor:
+        for count in (1, 2):
+            executor.submit(write, "line\n").result()
+            assert Path("journal").read_text() == "line\n" * count
+    assert Path("journal").read_text() == "line\nline\nend\n"
+
+
+def test_a_large_change_reaches_later_calls():
+    with Executor(1) as executor:
+        assert executor.submit(os.path.exists, "many").result() is False
+        os.mkdir("many")
+        for number in range(6_000):
+            Path(f"many/{number}").write_text(str(number))
+
+        assert len(executor.submit(os.listdir, "many").result()) == 6_000
+        assert executor.submit(Path("many/5999").read_text).result() == "5999"
+
+
+def test_a_generator_that_is_sent_as_a_global_warns():
+    program = (
+        "import random, ziggurat\nrng = random.Random()\n"
+        "ziggurat.Executor().submit(lambda: rng.random()).result()"
+    )
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
+    assert b"the generator 'rng'" in ended.stderr
+
+
+def test_odd_exceptions_and_a_buffer_behave_as_in_the_standard_pool():
+    class Empty(Exception):
+        def __len__(self):
+            return 0
+
+    class Leaving:
+        def __reduce__(self):
+            sys.exit(3)
+
+    def fail():
+        raise Empty
+
+    with Executor() as executor:
+        with pytest.raises(Empty):
+            executor.submit(fail).result()
+        assert isinstance(executor.submit(abs, Leaving()).exception(), SystemExit)
+
+        numbers = itertools.count()
+        results = executor.map(abs, numbers, buffersize=4)
+        assert list(itertools.islice(results, 10)) == list(range(10)) and next(numbers) < 16
+
+
+def test_the_options_of_joblib_work_or_are_refused():
+    import joblib
+
+    importlib.import_module("ziggurat.joblib")
+
+    calls = [joblib.delayed(os.getenv)("MARK")] * 4
+    mark = lambda value: os.environ.update(MARK=value)  # noqa: E731
+    parallel = joblib.Parallel(2, backend="ziggurat", initializer=mark, initargs=["set"])
+    assert parallel(calls) == ["set"] * 4
+
+    with pytest.raises((TypeError, ValueError), match="mmap_mode"):
+        joblib.Parallel(2, backend="ziggurat", mmap_mode="r+")(calls)
+
+
+def test_spawned_calls_outlive_their_program():
+    program = (
+        "import time, ziggurat\n"
+        "ziggurat.spawn(lambda n: time.sleep(1) or {'square': n * n}, range(6), name='sweep')"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)
+    assert ziggurat.job("sweep").results() == [{"square": n * n} for n in range(6)]
+
+    with pytest.raises(ZeroDivisionError):
+        ziggurat.spawn(lambda n: 1 / n, [1, 0]).results()
+
+
 def test_a_canceled_call_never_runs():
     with Executor(max_workers=1) as executor:
         first, second = executor.submit(time.sleep, 1), executor.submit(print, "ran")
@@ -182,43 +414,6 @@ def test_any_other_error_breaks_the_executor(options, cause):
     with pytest.raises(concurrent.futures.BrokenExecutor, match=cause):
         executor.submit(abs, 1)
     executor.shutdown()
-
-
-class Relay:
-    """Forwards connections to the gateway while it is up."""
-
-    def __init__(self, url):
-        self.to, self.is_up = (urlsplit(url).hostname, urlsplit(url).port), True
-        self.listener = socket.create_server(("127.0.0.1", 0))
-        threading.Thread(target=self.accept, daemon=True).start()
-
-    def accept(self):
-        while True:
-            pair = [self.listener.accept()[0], socket.create_connection(self.to)]
-            for ends in (pair, pair[::-1]):
-                threading.Thread(target=self.copy, args=ends, daemon=True).start()
-
-    def copy(self, source, target):
-        try:
-            while (data := source.recv(1 << 16)) and self.is_up:
-                target.sendall(data)
-            for end in (source, target):
-                end.shutdown(socket.SHUT_RDWR)
-        except OSError:
-            pass
-
-
-def test_an_outage_is_survived_with_a_warning(caplog):
-    relay = Relay(os.environ["GATEWAY"])
-    url = f"http://127.0.0.1:{relay.listener.getsockname()[1]}"
-    with Executor(client=Client(url, os.environ["GATEWAY_TOKEN"])) as executor:
-        results = executor.map(lambda n: time.sleep(0.1) or n, range(60))
-        assert next(results) == 0
-        relay.is_up = False
-        time.sleep(10)
-        relay.is_up = True
-        assert list(results) == list(range(1, 60))
-    assert "Trying again" in caplog.text
 
 
 WAIT = "list(executor.map(time.sleep, [1000] * 1000))"
@@ -247,40 +442,18 @@ def test_work_ends_with_its_program(body, number):
     until(lambda: any(job["chunks"]["running"] for job in live()))
     child.send_signal(number) if number else child.stdin.close()
     child.wait(30)
-    if number == signal.SIGKILL:
-        assert 0 < sum(job["chunks"]["total"] for job in live()) <= 15
-        # The cluster may still be taking a job that was sent just before the kill.
-        time.sleep(2)
-        zg("job", "cancel", ",".join(str(job["number"]) for job in live()))
-
-    assert {job["state"] for job in live()} <= {"stopping"}
     until(lambda: live() == [])
 
 
-def before_zg_answer(line, folder, monkeypatch):
-    """Runs a line of shell at the start of `zg answer`, which follows each accepted job."""
-    wrapper = folder / "zg"
+def test_an_accepted_job_is_returned_if_zg_answer_fails(tmp_path, monkeypatch, caplog):
+    # `zg answer` follows each accepted job.
+    wrapper = tmp_path / "zg"
     wrapper.write_text(
-        f'#!/bin/sh\ncase $* in *" answer"*) {line}; esac\nexec {shutil.which("zg")} "$@"\n'
+        '#!/bin/sh\ncase $* in *" answer"*) echo no room >&2; exit 1; esac\n'
+        f'exec {shutil.which("zg")} "$@"\n'
     )
     wrapper.chmod(0o755)
-    monkeypatch.setenv("PATH", str(folder), prepend=os.pathsep)
-
-
-def test_ctrl_c_cancels_a_job_that_was_just_accepted(tmp_path, monkeypatch):
-    # A terminal and Jupyter signal the whole process group.
-    before_zg_answer("kill -INT 0", tmp_path, monkeypatch)
-    program = f"import time, ziggurat\nwith ziggurat.Executor() as executor: {WAIT}"
-
-    child = subprocess.run([sys.executable, "-c", program], start_new_session=True, timeout=60)
-
-    assert child.returncode == -signal.SIGINT
-    newest = next(job for job in client.jobs(all=True) if job["name"] != "busy")
-    assert newest["name"] == "sleep" and newest["state"] in ("stopping", "canceled")
-
-
-def test_an_accepted_job_is_returned_if_zg_answer_fails(tmp_path, monkeypatch, caplog):
-    before_zg_answer("echo no room >&2; exit 1", tmp_path, monkeypatch)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
 
     job = Client().submit(["sleep", "1000"])
 

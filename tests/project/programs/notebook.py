@@ -16,8 +16,11 @@ def run(cell):
     return messages
 
 
-def live():
-    return [job for job in client.jobs() if job["chunks"]["running"]]
+def interrupt():
+    while not any(job["name"] == "sleep" and job["chunks"]["running"] for job in client.jobs()):
+        time.sleep(0.1)
+    manager.interrupt_kernel()
+    assert kernel.get_shell_msg(timeout=60)["content"]["ename"] == "KeyboardInterrupt"
 
 
 try:
@@ -30,31 +33,16 @@ try:
 assert numpy.allclose(sums, array.sum(axis=1))"""
     updates = [message for message in run(cell) if message["msg_type"] == "update_display_data"]
     assert '<progress value="100" max="100">' in updates[-1]["content"]["data"]["text/html"]
-    run("import ziggurat; put, sizes = ziggurat.Client.put, []")
-    run(
-        "ziggurat.Client.put = lambda self, content, *rest: "
-        "sizes.append(len(content)) or put(self, content, *rest)"
-    )
-    run(cell + "\nassert 0 < sum(sizes) < 1e6, sizes")
-    jobs = [client.job(job["number"]) for job in client.jobs(all=True) if job["name"] == "total"]
-    inputs = {word for job in jobs for word in job.info()["spec"]["input"]}
-    assert (
-        len(
-            [
-                word
-                for word in inputs
-                if ":.ziggurat/" in word and not word.endswith(("/code", "/calls"))
-            ]
-        )
-        == 1
-    )
+    # A cell that is interrupted does not block the next one.
+    run("executor = Executor(1)")
+    kernel.execute("executor.submit(time.sleep, 1000).result()")
+    interrupt()
+    run("assert executor.submit(abs, -1).result() == 1; executor.shutdown()")
 
     kernel.execute("with Executor() as executor: list(executor.map(time.sleep, [1000] * 100))")
-    while not live():
+    interrupt()
+    while client.jobs():
         time.sleep(0.1)
-    manager.interrupt_kernel()
-    assert kernel.get_shell_msg(timeout=60)["content"]["ename"] == "KeyboardInterrupt"
-    assert client.jobs() == []
     run("assert Executor().submit(abs, -1).result() == 1")
 finally:
     manager.shutdown_kernel(now=True)

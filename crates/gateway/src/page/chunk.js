@@ -21,8 +21,8 @@ const ATTEMPTS_MAX = 100;
 const PREVIEWS_MAX = 50;
 /** Pause before an interrupted log is requested again. */
 const PAUSE_MS = 1000;
-/** The output in which Python's runner returns the values of its calls. */
-const PYTHON_RESULTS = '.~results';
+/** The output with the value of a call of Python's `spawn`. */
+const PYTHON_RESULT = '.ziggurat-result';
 /** The causes of a failure other than the program's exit code or signal. */
 const CAUSES = {
   oom: 'It ran out of memory.',
@@ -47,7 +47,7 @@ export function exitText({ cause, exit_code: exit, signal }) {
   return cause && cause !== 'exit' ? [cause.replaceAll('_', ' '), status].filter(Boolean).join(', ') : `${status}`;
 }
 
-export const outputsOf = ({ outputs }) => outputs?.filter(({ name }) => name !== PYTHON_RESULTS) ?? [];
+export const outputsOf = ({ outputs }) => outputs?.filter(({ name }) => name !== PYTHON_RESULT) ?? [];
 
 export const commandLine = (job) =>
   p(isPython(job) ? ['Calls of the Python function ', code(job.name)] : code({ class: 'command' }, job.command));

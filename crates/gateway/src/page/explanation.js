@@ -71,7 +71,7 @@ async function loadTracebacks(job, signal) {
   const load = async ({ chunk }) => {
     const path = `${jobPath(job.id)}/chunks/${chunk}/logs?stream=stderr&tail=${TAIL_SIZE}`;
     const lines = (await (await request('GET', path, { signal })).text()).trimEnd().split('\n');
-    // Python's runner ends with a line such as `2 of 40 calls failed: ValueError: …`.
+    // A process of Python's calls ends with a line such as `2 of 40 calls failed: ValueError: …`.
     return { chunk, summary: lines.pop(), text: lines.join('\n').trim() };
   };
   return Promise.all(chunks.filter(({ cause, stderr }) => cause === 'exit' && stderr).map(load));

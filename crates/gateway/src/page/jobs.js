@@ -48,7 +48,7 @@ function completed(job) {
   ];
 }
 
-/** True for a job of Python's `Executor`, whose command only starts the runner: see `ARGUMENTS` in wave.py. */
+/** True for a job of Python's `Executor` or `spawn`, whose command only starts our code: see `command` in shipping.py. */
 export const isPython = ({ command }) => command.includes("-c import os,sys; sys.path.insert(0,os.environ['ZG_INPUT_DIR']");
 
 /** The jobs of other accounts are listed without name and command, and cannot be opened unless they are shared. */

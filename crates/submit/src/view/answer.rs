@@ -18,7 +18,7 @@ use wire::{EntryKind, JobId};
 use super::git;
 use super::judge::Judge;
 use super::parts::size_of_file;
-use super::records::{Decisions, Hints, ViewRecord, Wait, WaitCause};
+use super::records::{AnswerLog, Decisions, Hints, ViewRecord, Wait, WaitCause};
 use super::rules::{Rule, UserRules};
 use super::scan::{EntryId, Scan};
 use super::software::is_apart_from_environment;
@@ -148,6 +148,7 @@ impl AnsweredJob {
         let folder = self.spec.folder().unwrap_or(Path::new("/"));
         let mut tree = LocalTree::read(folder, set, &mut HashIndex::of_sent(folder))?;
         connection.put_tree(&mut tree, Trust::Known)?;
+        AnswerLog::append(&self.spec.origin, tree.tree().bytes())?;
         Ok(tree.staged().file)
     }
 }

@@ -4,8 +4,10 @@
 //! If a record is lost, less is sent, never more.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use client::request::Text;
 use content::hash_bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use wire::view::ViewOrigin;
 use wire::{Hash, JobId};
 
 use super::judge::Grants;
@@ -78,6 +81,72 @@ impl ViewRecord {
 
     pub(super) fn load(hash: Hash) -> Option<Self> {
         load(&format!("view-{}", short(hash)))
+    }
+}
+
+/// A file to which the layers are appended that answer the questions about one view. It exists while
+/// an executor watches that view, and is deleted when this is dropped.
+pub(super) struct AnswerLog {
+    path: PathBuf,
+    file: File,
+    /// The beginning of a layer whose rest is still being written.
+    unread: Vec<u8>,
+}
+
+impl AnswerLog {
+    fn path_of(origin: &ViewOrigin) -> Option<PathBuf> {
+        let name = format!("answers-{}-{}", short(origin.grants), origin.listed_at.0);
+        Some(client::cache_directory()?.join(name))
+    }
+
+    pub(super) fn create(origin: &ViewOrigin) -> io::Result<Self> {
+        let path = Self::path_of(origin).ok_or(io::ErrorKind::NotFound)?;
+        let mut options = File::options();
+        let file = options
+            .read(true)
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .open(&path)?;
+        Ok(Self {
+            path,
+            file,
+            unread: Vec::new(),
+        })
+    }
+
+    /// Appends a layer if the view is watched. This must come before a worker gets the layer.
+    pub(super) fn append(origin: &ViewOrigin, layer: &[u8]) -> Result<(), Failure> {
+        let Some(path) = Self::path_of(origin).filter(|path| path.exists()) else {
+            return Ok(());
+        };
+        let record = [&(layer.len() as u64).to_le_bytes()[..], layer].concat();
+        let file = File::options().append(true).open(&path);
+        let written = file.and_then(|mut file| file.write_all(&record));
+        written.map_err(|error| Failure::unwritable(&path, &error))
+    }
+
+    /// The next layer, if it is complete.
+    pub(super) fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
+        self.file.read_to_end(&mut self.unread)?;
+
+        let Some((length, rest)) = self.unread.split_first_chunk() else {
+            return Ok(None);
+        };
+        let Some((layer, rest)) = rest.split_at_checked(u64::from_le_bytes(*length) as usize)
+        else {
+            return Ok(None);
+        };
+        let layer = layer.to_vec();
+        self.unread = rest.to_vec();
+        Ok(Some(layer))
+    }
+}
+
+impl Drop for AnswerLog {
+    fn drop(&mut self) {
+        // A file that is left over is pruned with the cache.
+        let _ = fs::remove_file(&self.path);
     }
 }
 

@@ -33,6 +33,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ),
     ("terminal", &["client", "node", "wire"]),
     ("submit", &["client", "content", "node", "wire"]),
+    ("executor", &["client", "content", "node", "submit", "wire"]),
     ("slurm", &["client", "node", "submit", "terminal", "wire"]),
     (
         "launch",
@@ -43,6 +44,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "zg",
         &[
+            "executor",
             "launch",
             "slurm",
             "submit",

@@ -12,6 +12,7 @@ mod dev;
 mod doctor;
 mod down;
 mod events;
+mod executor;
 mod file;
 mod invite;
 mod job;
@@ -60,6 +61,9 @@ pub enum TopLevelCommand {
     Allow(allow::AllowCommand),
     #[command(hide = true)]
     Answer(answer::AnswerCommand),
+    /// Serve a Python executor, which starts this command
+    #[command(hide = true)]
+    Executor,
     /// Manage jobs: the daily commands, and info, hold, resubmit, ...
     #[command(subcommand)]
     Job(job::JobCommand),
@@ -156,6 +160,7 @@ impl TopLevelCommand {
             Self::Ui(command) => command.execute(context),
             Self::Allow(command) => command.execute(context),
             Self::Answer(command) => command.execute(context),
+            Self::Executor => executor::execute(context),
             Self::Job(command) => command.execute(context),
             Self::Chunk(command) => command.execute(context),
             Self::File(command) => command.execute(context),

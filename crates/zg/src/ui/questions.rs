@@ -54,6 +54,14 @@ pub fn start_answering(cluster: &Cluster, output: &Output) {
     }
 }
 
+/// Starts the answering process again if it has ended.
+pub fn keep_answering(cluster: &Cluster) {
+    if !agent::wake(cluster, true) {
+        // The next call tries again.
+        let _ = spawn_agent(cluster);
+    }
+}
+
 fn spawn_agent(cluster: &Cluster) -> io::Result<()> {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("zg").arg("--cluster");

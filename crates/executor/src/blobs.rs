@@ -1,0 +1,75 @@
+//! Large pieces of pickles. Python sends each once, and it is kept in a temporary file.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use crate::lock;
+
+pub(crate) struct Blobs {
+    directory: PathBuf,
+    by_name: Mutex<BTreeMap<String, Arc<Blob>>>,
+}
+
+/// Its file is deleted when Python has forgotten it, and no queue has it any more.
+pub(crate) struct Blob {
+    pub name: String,
+    pub path: PathBuf,
+    _file: tempfile::TempPath,
+}
+
+impl Blobs {
+    pub(crate) fn new() -> io::Result<Self> {
+        let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+        let directory = tempfile::Builder::new()
+            .prefix("zg-executor-")
+            .permissions(private)
+            .tempdir()?;
+        Ok(Self {
+            directory: directory.keep(),
+            by_name: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn append(&self, name: &str, piece: &[u8]) -> io::Result<()> {
+        let blob = match self.find(name) {
+            Some(blob) => blob,
+            None => {
+                let file = tempfile::NamedTempFile::new_in(&self.directory)?.into_temp_path();
+                let blob = Arc::new(Blob {
+                    name: name.to_owned(),
+                    path: file.to_path_buf(),
+                    _file: file,
+                });
+                lock(&self.by_name).insert(name.to_owned(), blob.clone());
+                blob
+            }
+        };
+
+        let written = File::options()
+            .append(true)
+            .open(&blob.path)?
+            .write_all(piece);
+        written.map_err(|error| {
+            let directory = self.directory.display();
+            io::Error::other(format!(
+                "cannot keep an argument in {directory}: {error}. Set TMPDIR"
+            ))
+        })
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Option<Arc<Blob>> {
+        lock(&self.by_name).get(name).cloned()
+    }
+
+    pub(crate) fn remove(&self, name: &str) {
+        lock(&self.by_name).remove(name);
+    }
+
+    pub(crate) fn remove_all(&self) {
+        // Nobody is left to tell.
+        let _ = fs::remove_dir_all(&self.directory);
+    }
+}

@@ -1,0 +1,230 @@
+//! The frames between Python, this process, and the processes on the workers.
+//!
+//! `python/src/ziggurat/worker/frames.py` describes all of them. Only those that this process reads or
+//! writes are defined here.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
+use client::report::Failure;
+use serde::Deserialize;
+use wire::Instant;
+
+use crate::ProcessId;
+
+// From Python.
+const START: u8 = 1;
+const WANT: u8 = 2;
+const SEND: u8 = 3;
+const STOP: u8 = 4;
+// From Python, and on to processes.
+pub(crate) const BLOB: u8 = 5;
+pub(crate) const FORGET: u8 = 6;
+// To Python.
+pub(crate) const STARTED: u8 = 10;
+pub(crate) const ATTACHED: u8 = 11;
+pub(crate) const FRAMES: u8 = 12;
+pub(crate) const GONE: u8 = 13;
+pub(crate) const NOTE: u8 = 14;
+pub(crate) const WARNING: u8 = 15;
+pub(crate) const ERROR: u8 = 16;
+// To processes.
+pub(crate) const LAYOUT: u8 = 20;
+pub(crate) const LEAVE: u8 = 23;
+// To and from processes.
+pub(crate) const FILE: u8 = 30;
+pub(crate) const DATA: u8 = 31;
+pub(crate) const FILE_END: u8 = 32;
+// From processes.
+pub(crate) const READY: u8 = 41;
+pub(crate) const RESULT: u8 = 43;
+pub(crate) const BYE: u8 = 48;
+
+/// Length of the name of a blob.
+pub(crate) const BLOB_NAME_SIZE: usize = 32;
+/// Maximum number of a file's bytes in one frame.
+pub(crate) const PIECE_SIZE_MAX: usize = 256 << 10;
+/// The version of a file that its process has written itself.
+pub(crate) const OWN_VERSION: u64 = u64::MAX;
+
+pub(crate) struct Frame {
+    pub kind: u8,
+    pub body: Vec<u8>,
+}
+
+pub(crate) enum FromProgram {
+    Start(Box<Definition>),
+    Want(Demand),
+    /// Frames for a process, with the blobs that they use.
+    Send {
+        process: ProcessId,
+        submitted_at: Instant,
+        blobs: Vec<String>,
+        frames: Vec<u8>,
+    },
+    Stop(ProcessId),
+    Blob {
+        name: String,
+        piece: Vec<u8>,
+    },
+    Forget(String),
+}
+
+/// The job of the processes.
+#[derive(Deserialize)]
+pub(crate) struct Definition {
+    /// A `JobRequest`, from which the view is taken.
+    pub request: serde_json::Map<String, serde_json::Value>,
+    /// Replaces the request's command.
+    pub command: Vec<String>,
+    /// Replace variables of the request, or remove them.
+    pub variables: BTreeMap<String, Option<String>>,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Demand {
+    /// Number of processes that should run or wait.
+    pub count: usize,
+    /// The name of a new job.
+    pub name: String,
+    /// The blobs that a new job gets as inputs.
+    pub blobs: Vec<String>,
+}
+
+/// The body of `FILE`.
+pub(crate) struct FileHeader {
+    pub kind: FileKind,
+    /// To a process: the version that this is. From it: the version that was changed.
+    pub version: u64,
+    pub mode: u32,
+    pub modified_ns: i64,
+    /// The bytes before this offset stay as they are.
+    pub offset: u64,
+    pub path: PathBuf,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u8)]
+pub(crate) enum FileKind {
+    File = b'f',
+    Directory = b'd',
+    Link = b'l',
+    Removed = b'x',
+    /// The script's import or the initializer has changed it.
+    SetUp = b's',
+    /// A call has left it in the chunk's private `/tmp`.
+    Temporary = b't',
+}
+
+impl Frame {
+    /// `None` at the end of the stream, also within a frame.
+    pub(crate) fn read(from: &mut impl Read) -> Option<Self> {
+        let mut header = [0; 5];
+        from.read_exact(&mut header).ok()?;
+
+        let [length @ .., kind] = header;
+        let mut body = vec![0; u32::from_le_bytes(length) as usize];
+        from.read_exact(&mut body).ok()?;
+        Some(Self { kind, body })
+    }
+}
+
+/// True if these bytes begin with a whole frame.
+pub(crate) fn is_complete(mut bytes: &[u8]) -> bool {
+    take(&mut bytes).is_some_and(|length| bytes.len() > u32::from_le_bytes(length) as usize)
+}
+
+/// Appends a frame whose body consists of these parts.
+pub(crate) fn append(to: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
+    let length: usize = parts.iter().map(|part| part.len()).sum();
+    to.extend((length as u32).to_le_bytes());
+    to.push(kind);
+    for part in parts {
+        to.extend_from_slice(part);
+    }
+}
+
+/// Takes a little-endian field from the front of `bytes`.
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    let (field, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(*field)
+}
+
+fn take_name(bytes: &mut &[u8]) -> Option<String> {
+    let name = take::<BLOB_NAME_SIZE>(bytes)?;
+    String::from_utf8(name.to_vec()).ok()
+}
+
+impl FromProgram {
+    /// `None` once Python has closed its socket.
+    pub(crate) fn read(from: &mut impl Read) -> Result<Option<Self>, Failure> {
+        let Some(Frame { kind, body }) = Frame::read(from) else {
+            return Ok(None);
+        };
+        let message = Self::decode(kind, &body).ok_or_else(|| {
+            Failure::usage("this zg does not match the Python package")
+                .hint("Install both from the same wheel")
+        })?;
+        Ok(Some(message))
+    }
+
+    fn decode(kind: u8, mut body: &[u8]) -> Option<Self> {
+        let body = &mut body;
+        Some(match kind {
+            START => Self::Start(serde_json::from_slice(body).ok()?),
+            WANT => Self::Want(serde_json::from_slice(body).ok()?),
+            STOP => Self::Stop(u32::from_le_bytes(take(body)?)),
+            FORGET => Self::Forget(take_name(body)?),
+            BLOB => Self::Blob {
+                name: take_name(body)?,
+                piece: body.to_vec(),
+            },
+            SEND => Self::Send {
+                process: u32::from_le_bytes(take(body)?),
+                submitted_at: Instant(u64::from_le_bytes(take(body)?)),
+                blobs: (0..u32::from_le_bytes(take(body)?))
+                    .map(|_| take_name(body))
+                    .collect::<Option<_>>()?,
+                frames: body.to_vec(),
+            },
+            _ => return None,
+        })
+    }
+}
+
+impl FileHeader {
+    pub(crate) fn decode(mut body: &[u8]) -> io::Result<Self> {
+        Self::take(&mut body).ok_or_else(|| io::Error::other("a process has sent a damaged frame"))
+    }
+
+    fn take(body: &mut &[u8]) -> Option<Self> {
+        use FileKind::{Directory, File, Link, Removed, SetUp, Temporary};
+
+        let [letter] = take(body)?;
+        let mut kinds = [File, Directory, Link, Removed, SetUp, Temporary].into_iter();
+        Some(Self {
+            kind: kinds.find(|kind| *kind as u8 == letter)?,
+            version: u64::from_le_bytes(take(body)?),
+            mode: u32::from_le_bytes(take(body)?),
+            modified_ns: i64::from_le_bytes(take(body)?),
+            offset: u64::from_le_bytes(take(body)?),
+            path: OsStr::from_bytes(body).into(),
+        })
+    }
+
+    pub(crate) fn append_to(&self, frames: &mut Vec<u8>) {
+        let parts: [&[u8]; 6] = [
+            &[self.kind as u8],
+            &self.version.to_le_bytes(),
+            &self.mode.to_le_bytes(),
+            &self.modified_ns.to_le_bytes(),
+            &self.offset.to_le_bytes(),
+            self.path.as_os_str().as_bytes(),
+        ];
+        append(frames, FILE, &parts);
+    }
+}

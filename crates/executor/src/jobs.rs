@@ -1,0 +1,539 @@
+//! The chunks of an executor: submits as many as Python wants, and finds out why one has ended.
+//!
+//! Each chunk is one process. It is never started again: if its worker is lost, it is canceled, and
+//! Python asks for another one if it still has calls. One thread does all that needs the masters.
+
+mod view;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
+use std::thread;
+
+use client::escape::{printable, quoted};
+use client::report::{Failure, Notes};
+use client::{ChunkStream, ClientError, Connection, OutputCursor, Streams};
+use node::channel::{Receiver, RecvTimeoutError};
+use serde_json::json;
+use submit::view::{Wait, WaitCause, computer_id};
+use wire::query::FindWanted;
+use wire::record::ChunkRecord;
+use wire::stream::{SOCKET_SILENCE_MAX, StreamPurpose};
+use wire::{
+    ArraySpec, Cause, ChunkRange, ChunkState, Duration, ErrorCode, Instant, JobId, NodeId,
+    OutputStream,
+};
+
+use crate::frame::{self, Definition, Demand};
+use crate::process::{self, Outgoing};
+use crate::{ProcessId, Shared, StartAnswering, lock, system_failure};
+use view::{ExecutorView, ViewSource};
+
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the record of a chunk is read whose stream has ended, and for how long.
+const ENDING_INTERVAL: Duration = Duration::from_millis(50);
+const ENDING_TIME_MAX: Duration = Duration::from_secs(20);
+/// A process that has run for this long makes room for other accounts.
+const YIELD_AGE: Duration = Duration::from_secs(60);
+const OUTAGE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) enum JobEvent {
+    Start(Box<Definition>),
+    Want(Demand),
+    Stop(ProcessId),
+    /// A line for the user, from a thread that must not wait for Python.
+    Warn(String),
+    Opened(ProcessId, ChunkStream),
+    /// The stream of a process has ended, or could not be opened. True if it has said goodbye.
+    Closed(ProcessId, bool),
+    /// Python is gone, or a thread has failed.
+    End(Result<(), Failure>),
+}
+
+pub(crate) struct Jobs {
+    connection: Connection,
+    shared: Arc<Shared>,
+    streams: Streams,
+    start_answering: StartAnswering,
+    source: Option<ViewSource>,
+    /// The last demand, until it is met.
+    demand: Option<Demand>,
+    /// A job whose submit has not been answered.
+    unconfirmed: Option<(client::JobDraft, Arc<ExecutorView>, BTreeSet<String>)>,
+    chunks: BTreeMap<ProcessId, Chunk>,
+    last_process: ProcessId,
+    /// The chunks that still have to be canceled.
+    unwanted: Vec<(JobId, ChunkRange)>,
+    warned_of_outage_at: Option<Instant>,
+    warnings: BTreeSet<String>,
+}
+
+struct Chunk {
+    job: Arc<SubmittedJob>,
+    index: u32,
+    state: ProcessState,
+}
+
+struct SubmittedJob {
+    id: JobId,
+    number: u64,
+    view: Arc<ExecutorView>,
+    /// The blobs among its inputs.
+    blobs: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy)]
+enum ProcessState {
+    Waiting,
+    Running {
+        worker: NodeId,
+        attempt: u32,
+        since: Instant,
+        is_leaving: bool,
+    },
+    /// Its stream has ended without a goodbye.
+    Ending {
+        attempt: u32,
+        since: Instant,
+    },
+}
+
+impl Chunk {
+    fn range(&self) -> (JobId, ChunkRange) {
+        (self.job.id, ChunkRange::one(self.index))
+    }
+
+    fn name(&self) -> String {
+        format!("{}.{}", self.job.number, self.index + 1)
+    }
+}
+
+impl Jobs {
+    pub(crate) fn new(
+        connection: Connection,
+        shared: Arc<Shared>,
+        start_answering: StartAnswering,
+    ) -> Self {
+        let mut streams = Streams::new(connection.cluster());
+        streams.silence_max = SOCKET_SILENCE_MAX;
+        Self {
+            connection,
+            shared,
+            streams,
+            start_answering,
+            source: None,
+            demand: None,
+            unconfirmed: None,
+            chunks: BTreeMap::new(),
+            last_process: 0,
+            unwanted: Vec::new(),
+            warned_of_outage_at: None,
+            warnings: BTreeSet::new(),
+        }
+    }
+
+    /// Runs until Python is gone or something fails, and then cancels what is left.
+    pub(crate) fn run(mut self, events: &Receiver<JobEvent>) -> Result<(), Failure> {
+        let outcome = self.serve(events);
+
+        self.unwanted.extend(self.chunks.values().map(Chunk::range));
+        let unconfirmed = self.unconfirmed.iter();
+        self.unwanted
+            .extend(unconfirmed.map(|(draft, ..)| (draft.job, ChunkRange::new(0, u32::MAX))));
+        self.connection.timeout = CANCEL_TIMEOUT;
+        // Processes also leave when their streams end.
+        let _ = self.cancel_unwanted();
+        self.streams.close();
+        outcome
+    }
+
+    fn serve(&mut self, events: &Receiver<JobEvent>) -> Result<(), Failure> {
+        let clock = self.connection.clock();
+        let parent = std::os::unix::process::parent_id();
+        let mut tick_at = clock.now() + TICK_INTERVAL;
+
+        // A process that the program has forked may keep its socket open.
+        while std::os::unix::process::parent_id() == parent {
+            let is_ending = |chunk: &Chunk| matches!(chunk.state, ProcessState::Ending { .. });
+            let timeout = if self.chunks.values().any(is_ending) {
+                ENDING_INTERVAL
+            } else {
+                tick_at.since(clock.now())
+            };
+
+            let first = events.recv_timeout(timeout);
+            assert!(!matches!(first, Err(RecvTimeoutError::Disconnected)));
+            for event in first.into_iter().chain(events.try_iter()) {
+                if let JobEvent::End(outcome) = event {
+                    return outcome;
+                }
+                self.on_event(event)?;
+            }
+
+            let is_tick = clock.now() >= tick_at;
+            if is_tick {
+                tick_at = clock.now() + TICK_INTERVAL;
+            }
+            if let Err(failure) = self.advance(is_tick) {
+                self.survive(failure)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Goes on after an outage of the cluster. Whatever has failed is tried again.
+    fn survive(&mut self, failure: Failure) -> Result<(), Failure> {
+        if !failure.is_outage() {
+            return Err(failure);
+        }
+
+        let now = self.connection.clock().now();
+        if self
+            .warned_of_outage_at
+            .is_none_or(|at| now.since(at) >= OUTAGE_WARNING_INTERVAL)
+        {
+            self.warned_of_outage_at = Some(now);
+            let message = &failure.message;
+            self.shared
+                .program
+                .warn(&format!("{message}. Trying again; the calls go on"));
+        }
+        Ok(())
+    }
+
+    fn on_event(&mut self, event: JobEvent) -> Result<(), Failure> {
+        match event {
+            JobEvent::Start(definition) => self.source = Some(ViewSource::new(*definition)?),
+            JobEvent::Want(demand) => self.demand = Some(demand),
+            JobEvent::Stop(process) => self
+                .unwanted
+                .extend(self.chunks.get(&process).map(Chunk::range)),
+            JobEvent::Warn(line) => self.shared.program.warn(&line),
+            JobEvent::Opened(process, stream) => self.attach(process, stream)?,
+            JobEvent::Closed(process, true) => self.remove(process, "left", ""),
+            JobEvent::Closed(process, false) => {
+                let since = self.connection.clock().now();
+                if let Some(chunk) = self.chunks.get_mut(&process) {
+                    let attempt = match chunk.state {
+                        ProcessState::Running { attempt, .. } => attempt,
+                        ProcessState::Waiting | ProcessState::Ending { .. } => 0,
+                    };
+                    chunk.state = ProcessState::Ending { attempt, since };
+                }
+            }
+            JobEvent::End(_) => unreachable!("the loop ends instead"),
+        }
+        Ok(())
+    }
+
+    /// Does all that needs the masters.
+    fn advance(&mut self, is_tick: bool) -> Result<(), Failure> {
+        if let Some(source) = self.source.as_mut().filter(|source| !source.has_view()) {
+            source.current(&mut self.connection, &self.shared)?;
+            self.shared.program.send(frame::STARTED, 0, b"");
+        }
+
+        self.check_endings()?;
+        self.meet_demand()?;
+        self.cancel_unwanted()?;
+        if is_tick && !self.chunks.is_empty() {
+            self.report_troubles();
+            self.make_room()?;
+        }
+        Ok(())
+    }
+
+    fn meet_demand(&mut self) -> Result<(), Failure> {
+        self.submit()?;
+        let Some(demand) = &self.demand else {
+            return Ok(());
+        };
+
+        let missing = demand.count.saturating_sub(self.chunks.len());
+        if missing > 0 {
+            let source = self
+                .source
+                .as_mut()
+                .expect("Python starts with the definition");
+            let (mut draft, view, blobs) =
+                source.draft(&mut self.connection, &self.shared, demand)?;
+            draft.spec.array = ArraySpec::parse(&format!("1-{missing}")).expect("it is a range");
+            self.unconfirmed = Some((draft, view, blobs));
+        }
+
+        let surplus = self.chunks.len().saturating_sub(demand.count);
+        let newest_first = self.chunks.iter().rev();
+        let waiting =
+            newest_first.filter(|(_, chunk)| matches!(chunk.state, ProcessState::Waiting));
+        let waiting: Vec<ProcessId> = waiting.map(|(process, _)| *process).take(surplus).collect();
+        for process in waiting {
+            self.unwanted
+                .extend(self.chunks.remove(&process).as_ref().map(Chunk::range));
+        }
+
+        self.demand = None;
+        self.submit()
+    }
+
+    fn submit(&mut self) -> Result<(), Failure> {
+        let Some((draft, ..)) = &self.unconfirmed else {
+            return Ok(());
+        };
+        let submitted = self.connection.submit(draft)?;
+        let (draft, view, blobs) = self.unconfirmed.take().expect("checked above");
+
+        let job = Arc::new(SubmittedJob {
+            id: submitted.job,
+            number: submitted.number,
+            view,
+            blobs,
+        });
+        for index in 0..draft.chunk_count()? {
+            self.last_process += 1;
+            let chunk = Chunk {
+                job: job.clone(),
+                index,
+                state: ProcessState::Waiting,
+            };
+            self.chunks.insert(self.last_process, chunk);
+            self.open_stream(self.last_process, job.id, index)?;
+        }
+
+        if job.view.listed_at.is_some() {
+            (self.start_answering)(self.connection.cluster());
+        }
+        let views: BTreeSet<_> = self
+            .chunks
+            .values()
+            .filter_map(|it| it.job.view.listed_at)
+            .collect();
+        lock(&self.shared.files).keep_views(|listed_at| views.contains(&listed_at));
+        Ok(())
+    }
+
+    fn open_stream(&self, process: ProcessId, job: JobId, index: u32) -> Result<(), Failure> {
+        let streams = self.streams.clone();
+        let shared = self.shared.clone();
+        let open = move || {
+            shared.notify(
+                match streams.open_when_running(job, index, &StreamPurpose::Stdin) {
+                    Ok(Some(stream)) => JobEvent::Opened(process, stream),
+                    Ok(None) => JobEvent::Closed(process, false),
+                    Err(error) => JobEvent::End(Err(error.into())),
+                },
+            );
+        };
+        thread::Builder::new().spawn(open).map_err(system_failure)?;
+        Ok(())
+    }
+
+    fn attach(&mut self, process: ProcessId, stream: ChunkStream) -> Result<(), Failure> {
+        let Some(job) = self.chunks.get(&process).map(|chunk| chunk.job.clone()) else {
+            return Ok(());
+        };
+        match self.check_worker(&job, stream.worker) {
+            Ok(true) => {}
+            Ok(false) => return self.on_event(JobEvent::Closed(process, false)),
+            Err(failure) => {
+                self.survive(failure)?;
+                return self.on_event(JobEvent::Closed(process, false));
+            }
+        }
+
+        self.chunks.get_mut(&process).expect("found above").state = ProcessState::Running {
+            worker: stream.worker,
+            attempt: stream.attempt,
+            since: self.connection.clock().now(),
+            is_leaving: false,
+        };
+        lock(&self.shared.files).add_process(process, job.view.version);
+        process::start_writer(&self.shared, process, &stream.socket, job.blobs.clone())
+            .map_err(system_failure)?;
+        if let Some(project) = &job.view.project {
+            let mut layout = Vec::new();
+            frame::append(
+                &mut layout,
+                frame::LAYOUT,
+                &[project.as_os_str().as_bytes()],
+            );
+            self.shared.enqueue(process, Outgoing::Frames(layout));
+        }
+
+        let about = json!({ "id": job.id.to_string(), "number": job.number, "chunk": self.chunks[&process].name() });
+        self.shared
+            .program
+            .send(frame::ATTACHED, process, about.to_string().as_bytes());
+        let shared = self.shared.clone();
+        let read = move || match process::read_stream(&shared, process, stream.socket) {
+            Ok(has_left) => shared.notify(JobEvent::Closed(process, has_left)),
+            Err(failure) => shared.end_with(Err(failure)),
+        };
+        thread::Builder::new().spawn(read).map_err(system_failure)?;
+        Ok(())
+    }
+
+    /// Fails for the worker of another account: its results are pickles, which can run any code
+    /// here. Returns false if the worker has left.
+    fn check_worker(&mut self, job: &SubmittedJob, worker: NodeId) -> Result<bool, Failure> {
+        let nodes = self.connection.nodes_with(|node| node.node == worker)?;
+        let Some(node) = nodes.iter().find(|node| node.node == worker) else {
+            return Ok(false);
+        };
+
+        if let Some(account) = node.account
+            && account != self.connection.own_account()?
+        {
+            let message = format!(
+                "job {} runs on {}, a worker of {account}. Its results are not unpickled, because that \
+                 could run any code here",
+                job.number, node.name
+            );
+            let hint = "Leave out project=, or select your own workers with node=";
+            return Err(Failure::new(ErrorCode::NotAllowed, message).hint(hint));
+        }
+        Ok(true)
+    }
+
+    /// Tells Python why the streams of processes have ended, once their chunks' records do.
+    fn check_endings(&mut self) -> Result<(), Failure> {
+        let ending = self
+            .chunks
+            .iter()
+            .filter_map(|(process, chunk)| match chunk.state {
+                ProcessState::Ending { attempt, since } => Some((*process, attempt, since)),
+                ProcessState::Waiting | ProcessState::Running { .. } => None,
+            });
+
+        for (process, attempt, since) in ending.collect::<Vec<_>>() {
+            let chunk = &self.chunks[&process];
+            let job = chunk.job.clone();
+            let record = self.connection.chunk_at(job.id, chunk.index)?;
+            let is_late = self.connection.clock().now().since(since) > ENDING_TIME_MAX;
+
+            if record.state.is_terminal() || record.state == ChunkState::Stopping {
+                let cause = cause_of(&record);
+                job.view.spoil_if(cause == "input_missing");
+                let line = self.last_error_line(job.id, record)?;
+                self.remove(process, cause, &line);
+            } else if record.attempt > attempt || is_late {
+                self.unwanted.push(chunk.range());
+                self.remove(process, "lost", "");
+            }
+        }
+        Ok(())
+    }
+
+    fn last_error_line(&mut self, job: JobId, record: ChunkRecord) -> Result<String, Failure> {
+        let mut cursor = OutputCursor::new(job, record.chunk, OutputStream::Error, 0).tail(2_000);
+        let mut text = Vec::new();
+        self.connection
+            .read_stored_output(&mut cursor, record, &mut text)?;
+
+        let mut lines = text.trim_ascii_end().rsplit(|byte| *byte == b'\n');
+        Ok(printable(lines.next().unwrap_or_default()))
+    }
+
+    fn remove(&mut self, process: ProcessId, cause: &str, line: &str) {
+        let Some(chunk) = self.chunks.remove(&process) else {
+            return;
+        };
+        lock(&self.shared.queues).remove(&process);
+        lock(&self.shared.files).remove_process(process);
+
+        let about = json!({ "chunk": chunk.name(), "cause": cause, "line": line });
+        self.shared
+            .program
+            .send(frame::GONE, process, about.to_string().as_bytes());
+    }
+
+    fn cancel_unwanted(&mut self) -> Result<(), ClientError> {
+        if !self.unwanted.is_empty() {
+            self.connection.cancel_each(&self.unwanted)?;
+            self.unwanted.clear();
+        }
+        Ok(())
+    }
+
+    /// Warns of chunks that wait for the user.
+    fn report_troubles(&mut self) {
+        let mut lines = Vec::new();
+        if self
+            .chunks
+            .values()
+            .any(|chunk| chunk.job.view.listed_at.is_some())
+        {
+            (self.start_answering)(self.connection.cluster());
+        }
+        for Wait { number, cause, .. } in Wait::load_all(computer_id(self.connection.cluster())) {
+            if !self.chunks.values().any(|chunk| chunk.job.number == number) {
+                continue;
+            }
+            lines.push(match cause {
+                WaitCause::Consent { file, subject, .. } => format!(
+                    "a call reads {}, and waits until you run: zg allow {}",
+                    printable(&file.0),
+                    quoted(subject.as_path())
+                ),
+                WaitCause::Failure(why) => {
+                    format!("calls wait for files that cannot be sent: {why}")
+                }
+            });
+        }
+
+        for line in lines {
+            if self.warnings.insert(line.clone()) {
+                self.shared.program.warn(&line);
+            }
+        }
+    }
+
+    /// Lets old processes leave after their current call, if other accounts wait for their room.
+    fn make_room(&mut self) -> Result<(), Failure> {
+        let now = self.connection.clock().now();
+        let mut old = Vec::new();
+        for (process, chunk) in &self.chunks {
+            if let ProcessState::Running {
+                worker,
+                since,
+                is_leaving: false,
+                ..
+            } = chunk.state
+                && now.since(since) >= YIELD_AGE
+            {
+                old.push((*process, worker));
+            }
+        }
+        if old.is_empty() {
+            return Ok(());
+        }
+
+        let workers = old.iter().map(|(_, worker)| *worker).collect();
+        for wanted in self.connection.ask(&FindWanted { workers })?.workers {
+            let Some(position) = old.iter().position(|(_, worker)| *worker == wanted) else {
+                continue;
+            };
+            let (process, _) = old.remove(position);
+            self.shared.enqueue(process, Outgoing::Leave);
+            if let Some(Chunk {
+                state: ProcessState::Running { is_leaving, .. },
+                ..
+            }) = self.chunks.get_mut(&process)
+            {
+                *is_leaving = true;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The cause in `GONE` for a chunk that has ended.
+fn cause_of(record: &ChunkRecord) -> &'static str {
+    match (record.state, record.result.map(|result| result.cause)) {
+        (ChunkState::Canceled | ChunkState::Aborted | ChunkState::Stopping, _) => "canceled",
+        (_, Some(Cause::Oom)) => "oom",
+        (_, Some(Cause::InputMissing)) => "input_missing",
+        (_, Some(Cause::Exit | Cause::Signal | Cause::Timeout | Cause::Policy)) => "failed",
+        _ => "lost",
+    }
+}

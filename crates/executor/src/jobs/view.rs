@@ -1,0 +1,192 @@
+//! The definition of an executor's jobs, with a view that is renewed when it is outdated.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use client::report::Failure;
+use client::{Connection, JobDraft, JobRequest, Staged};
+use submit::draft::{self, Defaults};
+use submit::view::watch::ViewListing;
+use wire::stream::ClientStdin;
+use wire::view::SOFTWARE_LAYER_PATH;
+use wire::{Duration, Instant, JobId, WallTime};
+
+use crate::frame::{Definition, Demand};
+use crate::history::Version;
+use crate::{Shared, lock, system_failure};
+
+/// The cluster deletes unused files after a day, so those of an older job are not used again.
+const UNUSED_TIME_MAX: Duration = Duration::from_secs(12 * 3_600);
+/// The directory of the inputs that are blobs.
+const BLOBS_PATH: &str = ".ziggurat";
+
+pub(super) struct ViewSource {
+    request: JobRequest,
+    command: Vec<String>,
+    variables: BTreeMap<String, Option<String>>,
+    current: Option<Arc<ExecutorView>>,
+    /// When the current view was taken or last submitted.
+    used_at: Instant,
+    stored_blobs: BTreeMap<String, Staged>,
+}
+
+/// A job without blobs and chunks.
+pub(super) struct ExecutorView {
+    draft: JobDraft,
+    pub version: Version,
+    /// `None` if the job has no view of the user's files.
+    pub listed_at: Option<WallTime>,
+    /// The local directory that is `/zg/work`. `None` if calls run in a directory of the worker.
+    pub project: Option<PathBuf>,
+    /// True once a chunk has failed on a file that has changed since it was listed.
+    is_spoiled: AtomicBool,
+}
+
+impl ExecutorView {
+    pub(super) fn spoil_if(&self, is_spoiled: bool) {
+        self.is_spoiled.fetch_or(is_spoiled, Ordering::Relaxed);
+    }
+}
+
+impl ViewSource {
+    pub(super) fn new(definition: Definition) -> Result<Self, Failure> {
+        Ok(Self {
+            request: JobRequest::from_json(definition.request)?,
+            command: definition.command,
+            variables: definition.variables,
+            current: None,
+            used_at: Instant(0),
+            stored_blobs: BTreeMap::new(),
+        })
+    }
+
+    pub(super) fn has_view(&self) -> bool {
+        self.current.is_some()
+    }
+
+    /// Returns a new job, its view, and the names of the blobs among its inputs.
+    pub(super) fn draft(
+        &mut self,
+        connection: &mut Connection,
+        shared: &Shared,
+        demand: &Demand,
+    ) -> Result<(JobDraft, Arc<ExecutorView>, BTreeSet<String>), Failure> {
+        let view = self.current(connection, shared)?;
+        let mut draft = view.draft.clone();
+        draft.job = JobId::now();
+        if draft.spec.name.is_empty() {
+            draft.spec.name = demand.name.clone().into();
+        }
+
+        let mut stored = BTreeMap::new();
+        for blob in demand
+            .blobs
+            .iter()
+            .filter_map(|name| shared.blobs.find(name))
+        {
+            let staged = match self.stored_blobs.get(&blob.name) {
+                Some(staged) => *staged,
+                None => connection.put_file(&blob.path)?,
+            };
+            draft.add_input(staged, format!("{BLOBS_PATH}/{}", blob.name).into());
+            stored.insert(blob.name.clone(), staged);
+        }
+
+        let names = stored.keys().cloned().collect();
+        self.stored_blobs = stored;
+        Ok((draft, view, names))
+    }
+
+    pub(super) fn current(
+        &mut self,
+        connection: &mut Connection,
+        shared: &Shared,
+    ) -> Result<Arc<ExecutorView>, Failure> {
+        let now = connection.clock().now();
+        let is_expired = now.since(self.used_at) > UNUSED_TIME_MAX;
+        if is_expired {
+            self.stored_blobs.clear();
+        }
+
+        let earlier = self.current.clone().filter(|_| !is_expired);
+        let view = match earlier {
+            Some(view)
+                if !view.is_spoiled.load(Ordering::Relaxed)
+                    && !lock(&shared.files).is_outdated(view.version)? =>
+            {
+                view
+            }
+            earlier => Arc::new(self.take_view(connection, shared, earlier.as_deref())?),
+        };
+        self.used_at = now;
+        Ok(self.current.insert(view).clone())
+    }
+
+    fn take_view(
+        &self,
+        connection: &mut Connection,
+        shared: &Shared,
+        earlier: Option<&ExecutorView>,
+    ) -> Result<ExecutorView, Failure> {
+        let version = lock(&shared.files).begin_view()?;
+        let request = self.request.clone();
+        let mut prepared =
+            draft::prepare(connection, request, Defaults::AttendedView, &shared.program)?;
+        shared.program.send_notes(&prepared.notes);
+
+        let mut draft = prepared.graph.jobs.swap_remove(0);
+        self.set_command(&mut draft);
+        if let Some(earlier) = earlier {
+            keep_environments(&mut draft, &earlier.draft);
+        }
+        if let Some(listing) = ViewListing::read(connection, &draft)? {
+            lock(&shared.files).add_view(connection.cluster(), &listing)?;
+        }
+
+        let view = draft.spec.project.view.as_ref();
+        let project = match view.and_then(|view| view.folder()) {
+            _ if draft.spec.host.cwd.is_some() => None,
+            Some(folder) => Some(folder.to_owned()),
+            None => Some(std::env::current_dir().map_err(system_failure)?),
+        };
+        Ok(ExecutorView {
+            version,
+            listed_at: view.map(|view| view.origin.listed_at),
+            project,
+            is_spoiled: AtomicBool::new(false),
+            draft,
+        })
+    }
+
+    fn set_command(&self, draft: &mut JobDraft) {
+        draft.spec.inputs.client_stdin = ClientStdin::Socket;
+
+        let command = &mut draft.spec.command;
+        command.arguments = self
+            .command
+            .iter()
+            .map(|word| word.clone().into())
+            .collect();
+        for (name, value) in &self.variables {
+            match value {
+                Some(value) => command
+                    .environment
+                    .insert(name.clone().into(), value.clone().into()),
+                None => command.environment.remove(name.as_bytes()),
+            };
+        }
+    }
+}
+
+/// Gives a job the environments of an earlier one, whatever has been installed since.
+fn keep_environments(draft: &mut JobDraft, earlier: &JobDraft) {
+    for (file, input) in earlier.inputs.iter().zip(&earlier.spec.inputs.files) {
+        let position = draft.spec.input_at(&input.path);
+        if let Some(position) = position.filter(|_| input.path.starts_with(SOFTWARE_LAYER_PATH)) {
+            draft.inputs[position] = *file;
+            draft.spec.inputs.files[position] = input.clone();
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! `zg executor`: the child process through which a Python executor uses its cluster.
+//!
+//! Python decides which process runs which call, and how many processes it wants. This crate submits
+//! their chunks (`jobs.rs`), passes frames between Python and the stream of each (`process.rs`), and
+//! keeps the files of both sides current (`files.rs`). It never reads a pickle. See
+//! `doc/decisions/0019-python-executor.md`.
+
+#![forbid(unsafe_code)]
+
+mod blobs;
+mod files;
+mod frame;
+mod history;
+mod jobs;
+mod process;
+mod program;
+mod push;
+mod writes;
+
+use std::collections::BTreeMap;
+use std::io::BufReader;
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+
+use client::escape::quoted;
+use client::report::Failure;
+use client::{Cluster, Connection};
+use node::channel::{self, Sender};
+use wire::Instant;
+
+use blobs::Blobs;
+use files::Files;
+use frame::FromProgram;
+use jobs::{JobEvent, Jobs};
+use process::Outgoing;
+use program::Program;
+
+/// The number of a process, from 1.
+type ProcessId = u32;
+
+/// Makes sure that the process runs which answers the questions of workers about local files.
+pub type StartAnswering = fn(&Cluster);
+
+/// What all threads use.
+struct Shared {
+    program: Program,
+    files: Mutex<Files>,
+    blobs: Blobs,
+    /// The queue of each process that has a stream.
+    queues: Mutex<BTreeMap<ProcessId, Sender<Outgoing>>>,
+    events: Sender<JobEvent>,
+}
+
+/// Serves the Python program at the other end of `socket`. When that closes it or ends, all jobs are
+/// canceled.
+pub fn serve(
+    connection: Connection,
+    socket: UnixStream,
+    start_answering: StartAnswering,
+) -> Result<(), Failure> {
+    let reader = socket.try_clone().map_err(system_failure)?;
+    let (events, received) = channel::unbounded();
+    let shared = Arc::new(Shared {
+        program: Program::new(socket),
+        files: Mutex::new(Files::new()?),
+        blobs: Blobs::new().map_err(system_failure)?,
+        queues: Mutex::default(),
+        events,
+    });
+
+    let reading = shared.clone();
+    thread::spawn(move || reading.end_with(read_program(&reading, reader)));
+    let watching = shared.clone();
+    thread::spawn(move || watching.end_with(files::watch(&watching.files)));
+
+    let outcome = Jobs::new(connection, shared.clone(), start_answering).run(&received);
+    shared.blobs.remove_all();
+    lock(&shared.files).forget_views();
+    outcome
+}
+
+impl Shared {
+    fn end_with(&self, outcome: Result<(), Failure>) {
+        self.notify(JobEvent::End(outcome));
+    }
+
+    fn notify(&self, event: JobEvent) {
+        // The receiver is gone only if this process is about to end.
+        let _ = self.events.send(event);
+    }
+
+    /// Queues something for a process, unless that is gone.
+    fn enqueue(&self, process: ProcessId, outgoing: Outgoing) {
+        if let Some(queue) = lock(&self.queues).get(&process) {
+            let _ = queue.send(outgoing);
+        }
+    }
+}
+
+/// Never waits for the network or for Python, so that Python can always write.
+fn read_program(shared: &Shared, socket: UnixStream) -> Result<(), Failure> {
+    let mut reader = BufReader::new(socket);
+    while let Some(message) = FromProgram::read(&mut reader)? {
+        match message {
+            FromProgram::Start(start) => shared.notify(JobEvent::Start(start)),
+            FromProgram::Want(demand) => shared.notify(JobEvent::Want(demand)),
+            FromProgram::Stop(process) => shared.notify(JobEvent::Stop(process)),
+            FromProgram::Blob { name, piece } => {
+                shared.blobs.append(&name, &piece).map_err(system_failure)?
+            }
+            FromProgram::Forget(name) => {
+                shared.blobs.remove(&name);
+                for queue in lock(&shared.queues).values() {
+                    let _ = queue.send(Outgoing::Forget(name.clone()));
+                }
+            }
+            FromProgram::Send {
+                process,
+                submitted_at,
+                blobs,
+                frames,
+            } => {
+                prepare_calls(shared, process, submitted_at, &blobs)?;
+                shared.enqueue(process, Outgoing::Frames(frames));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Queues the files and the blobs that a process needs for calls, the last of which was submitted at
+/// this time.
+fn prepare_calls(
+    shared: &Shared,
+    process: ProcessId,
+    submitted_at: Instant,
+    blobs: &[String],
+) -> Result<(), Failure> {
+    let pushes = lock(&shared.files).pushes(process, submitted_at)?;
+    for path in lock(&shared.files).take_edits() {
+        let line = format!(
+            "{} has changed, but calls keep the code from the executor's start. To take edits: restart()",
+            quoted(&path)
+        );
+        shared.notify(JobEvent::Warn(line));
+    }
+
+    // A process that is leaving returns its calls.
+    let Some(pushes) = pushes else {
+        shared.enqueue(process, Outgoing::Leave);
+        return Ok(());
+    };
+
+    for push in pushes {
+        shared.enqueue(process, Outgoing::File(push));
+    }
+    for name in blobs {
+        let blob = shared
+            .blobs
+            .find(name)
+            .expect("Python sends a blob before it uses it");
+        shared.enqueue(process, Outgoing::Blob(blob));
+    }
+    Ok(())
+}
+
+fn system_failure(error: std::io::Error) -> Failure {
+    Failure::new(wire::ErrorCode::System, error.to_string())
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

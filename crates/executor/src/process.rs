@@ -1,0 +1,159 @@
+//! The stream of one process: a thread reads it, and another one writes it.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, BufReader, Read};
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread;
+
+use client::records::send_all;
+use client::report::Failure;
+use node::channel::{self, Receiver};
+
+use crate::blobs::Blob;
+use crate::frame::{self, FileHeader, Frame};
+use crate::push::{Push, SentFiles};
+use crate::writes::Writes;
+use crate::{ProcessId, Shared, lock, system_failure};
+
+/// Bytes of frames that are passed to Python at once.
+const BATCH_SIZE_MAX: usize = 256 << 10;
+
+/// What is sent to a process, in order.
+pub(crate) enum Outgoing {
+    Frames(Vec<u8>),
+    File(Push),
+    /// The process has changed its copy of these files.
+    Written(Vec<PathBuf>),
+    /// It is sent unless the process has it.
+    Blob(Arc<Blob>),
+    Forget(String),
+    Leave,
+}
+
+/// Starts the thread that writes to a process. `inputs` are the blobs that it has as inputs.
+pub(crate) fn start_writer(
+    shared: &Shared,
+    process: ProcessId,
+    socket: &UnixStream,
+    inputs: BTreeSet<String>,
+) -> io::Result<()> {
+    let (queue, queued) = channel::unbounded();
+    lock(&shared.queues).insert(process, queue);
+
+    let socket = socket.try_clone()?;
+    let write = move || {
+        // A process that lacks a file must not go on.
+        if write_stream(&socket, &queued, &inputs).is_err() {
+            let _ = socket.shutdown(Shutdown::Write);
+        }
+    };
+    thread::Builder::new().spawn(write).map(drop)
+}
+
+fn write_stream(
+    socket: &UnixStream,
+    queued: &Receiver<Outgoing>,
+    inputs: &BTreeSet<String>,
+) -> io::Result<()> {
+    let mut files = SentFiles::default();
+    let mut blobs = BTreeSet::new();
+
+    for outgoing in queued {
+        match outgoing {
+            Outgoing::Frames(frames) => send_all(socket, &frames)?,
+            Outgoing::File(push) => files.send(&push, socket)?,
+            Outgoing::Written(paths) => paths.iter().for_each(|path| files.forget(path)),
+            Outgoing::Blob(blob) => {
+                if !inputs.contains(&blob.name) && blobs.insert(blob.name.clone()) {
+                    send_blob(socket, &blob)?;
+                }
+            }
+            Outgoing::Forget(name) => {
+                if blobs.remove(&name) {
+                    send_frame(socket, frame::FORGET, &[name.as_bytes()])?;
+                }
+            }
+            Outgoing::Leave => send_frame(socket, frame::LEAVE, &[])?,
+        }
+    }
+    Ok(())
+}
+
+fn send_frame(socket: &UnixStream, kind: u8, parts: &[&[u8]]) -> io::Result<()> {
+    let mut bytes = Vec::new();
+    frame::append(&mut bytes, kind, parts);
+    send_all(socket, &bytes)
+}
+
+fn send_blob(socket: &UnixStream, blob: &Blob) -> io::Result<()> {
+    let mut file = File::open(&blob.path)?;
+    let mut piece = vec![0; frame::PIECE_SIZE_MAX];
+    loop {
+        match file.read(&mut piece)? {
+            0 => return Ok(()),
+            length => send_frame(
+                socket,
+                frame::BLOB,
+                &[blob.name.as_bytes(), &piece[..length]],
+            )?,
+        }
+    }
+}
+
+/// Passes the frames of a process to Python, and writes the files of each call before its result.
+/// Returns true if the process has left in good order.
+pub(crate) fn read_stream(
+    shared: &Shared,
+    process: ProcessId,
+    socket: UnixStream,
+) -> Result<bool, Failure> {
+    let mut reader = BufReader::with_capacity(BATCH_SIZE_MAX, socket);
+    let mut writes = Writes::default();
+    let mut batch = Vec::new();
+    let mut has_left = false;
+
+    while !has_left && let Some(Frame { kind, body }) = Frame::read(&mut reader) {
+        match kind {
+            frame::FILE => FileHeader::decode(&body)
+                .and_then(|it| writes.begin(it))
+                .map_err(system_failure)?,
+            frame::DATA => writes.extend(&body).map_err(system_failure)?,
+            frame::READY | frame::RESULT | frame::BYE => {
+                apply(shared, process, std::mem::take(&mut writes), &mut batch)?;
+                frame::append(&mut batch, kind, &[&body]);
+                has_left = kind == frame::BYE;
+            }
+            _ => frame::append(&mut batch, kind, &[&body]),
+        }
+
+        let is_next_here = frame::is_complete(reader.buffer()) && !has_left;
+        if !batch.is_empty() && (!is_next_here || batch.len() >= BATCH_SIZE_MAX) {
+            shared.program.send(frame::FRAMES, process, &batch);
+            batch.clear();
+        }
+    }
+    Ok(has_left)
+}
+
+/// Writes the files of a call, or appends the error that it has to raise.
+fn apply(
+    shared: &Shared,
+    process: ProcessId,
+    writes: Writes,
+    batch: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    if writes.list.is_empty() {
+        return Ok(());
+    }
+
+    let paths = writes.list.iter().map(|write| write.header.path.clone());
+    shared.enqueue(process, Outgoing::Written(paths.collect()));
+    if let Err(error) = lock(&shared.files).apply(process, writes)? {
+        frame::append(batch, frame::ERROR, &[error.to_string().as_bytes()]);
+    }
+    Ok(())
+}

@@ -1,0 +1,56 @@
+//! Sends frames to the Python program.
+
+use std::os::unix::net::UnixStream;
+use std::sync::Mutex;
+
+use client::OnProgress;
+use client::records::send_all;
+use client::report::Notes;
+use node::Clock;
+
+use crate::frame::{self, NOTE, WARNING};
+use crate::{ProcessId, lock};
+
+pub(crate) struct Program {
+    socket: Mutex<UnixStream>,
+}
+
+impl Program {
+    pub(crate) fn new(socket: UnixStream) -> Self {
+        Self {
+            socket: Mutex::new(socket),
+        }
+    }
+
+    /// Sends a frame about a process, or about none for 0. Blocks while Python does not read, which
+    /// in turn stops the stream of the process.
+    pub(crate) fn send(&self, kind: u8, process: ProcessId, body: &[u8]) {
+        let mut bytes = Vec::new();
+        frame::append(&mut bytes, kind, &[&process.to_le_bytes(), body]);
+        // The reading thread notices if Python is gone.
+        let _ = send_all(&lock(&self.socket), &bytes);
+    }
+
+    /// Sends what `zg submit` would print about the files of a job.
+    pub(crate) fn send_notes(&self, notes: &[String]) {
+        for note in notes {
+            self.send(NOTE, 0, note.as_bytes());
+        }
+    }
+}
+
+impl Notes for Program {
+    fn note(&self, _: &str) {}
+
+    fn warn(&self, line: &str) {
+        self.send(WARNING, 0, line.trim_start_matches("zg: ").as_bytes());
+    }
+
+    fn is_watched(&self) -> bool {
+        false
+    }
+
+    fn transfer_progress(&self, _: Clock) -> Option<OnProgress> {
+        None
+    }
+}

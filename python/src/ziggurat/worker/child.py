@@ -1,0 +1,193 @@
+"""The process that runs the calls of an executor's chunk, one after the other."""
+
+import atexit
+import mmap
+import os
+import pickle
+import shutil
+import signal
+import sys
+import time
+import traceback
+
+from . import forwarding, frames
+from .files import FileExchange, StaleProcess
+from .program import ClientProgram, mapped_input
+
+# Seconds that the threads of calls may take to end, when the process leaves.
+_THREAD_SECONDS = 30
+
+
+class Child:
+    def __init__(self, ends, layers):
+        self.ends, self.layers, self.pid = ends, layers, os.getpid()
+        ends.become_child()
+        self.files = self.program = None
+        # The token that was taken last.
+        self.token = -1
+        self.function = None
+
+        # Calls keep their temporary files apart from those that they write for the client.
+        self.blobs = os.path.join(os.environ["TMPDIR"], frames.DIRECTORY, "blobs")
+        os.environ["TMPDIR"] = os.path.join(os.environ["TMPDIR"], frames.DIRECTORY, "tmp")
+        os.makedirs(self.blobs)
+        os.makedirs(os.environ["TMPDIR"])
+
+    def run(self):
+        """Never returns."""
+        try:
+            received = bytearray()
+            while content := self.ends.orders.recv(256 << 10):
+                received += content
+                for kind, body in frames.take_frames(received):
+                    self.obey(kind, body)
+            self.leave()
+        except SystemExit as error:
+            print(error, file=sys.stderr)
+        except BaseException:
+            traceback.print_exc()
+        finally:
+            flush_output()
+            os._exit(1)
+
+    def obey(self, kind, body):
+        if kind == frames.CALLS:
+            self.run_calls(body)
+        elif kind == frames.SETUP:
+            self.set_up(pickle.loads(body[frames.SETUP_HEADER.size :]))
+        elif kind == frames.LAYOUT:
+            # A program may list its directory. `ZG_INPUT_DIR` keeps this one.
+            shutil.rmtree(frames.DIRECTORY, ignore_errors=True)
+            self.files = FileExchange(os.fsdecode(body), self.layers, self.ends.send)
+        elif kind == frames.BLOB:
+            with open(self.blob_path(body[: frames.BLOB_NAME_SIZE].decode()), "ab") as file:
+                file.write(body[frames.BLOB_NAME_SIZE :])
+        elif kind == frames.FORGET:
+            os.remove(self.blob_path(body.decode()))
+        else:
+            self.receive_file(kind, body)
+
+    def receive_file(self, kind, body):
+        try:
+            self.files.receive(kind, body)
+        except StaleProcess:
+            # A new process gets the calls that follow.
+            self.leave()
+
+    def blob_path(self, name):
+        return os.path.join(self.blobs, name)
+
+    def read_blob(self, name):
+        """A private view of a blob, which came through the stream or is an input."""
+        if not os.path.exists(self.blob_path(name)):
+            return mapped_input(name)
+        with open(self.blob_path(name), "rb") as file:
+            return mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY)
+
+    def warn(self, text):
+        self.ends.send(frames.WARNING, text[:2_000].encode(errors="replace"))
+
+    def set_up(self, setup):
+        self.program = ClientProgram(setup, self.read_blob, self.warn)
+        if os.environ["ZG_OUTPUT_DIR"] != "/zg/out":
+            self.warn(
+                "calls run on a worker without a sandbox, where absolute paths do not lead to the "
+                "copy of your folder. See: zg doctor"
+            )
+
+        self.program.import_script()
+        forwarding.replace_handlers(setup["logging"], self.ends.send)
+        if self.files:
+            self.files.discard_changes()
+        self.end_output()
+        self.ends.send(frames.IMPORTED)
+
+        self.program.initialize()
+        for path in self.files.discard_changes()[:1] if self.files else []:
+            self.warn(f"the initializer has written {path}, but only what calls write comes back")
+        self.end_output()
+        self.ends.send(frames.READY)
+        self.ends.wake()
+
+    def end_output(self):
+        flush_output()
+        self.ends.wait_until_output_is_read()
+
+    def run_calls(self, body):
+        first, _ = frames.CALLS_HEADER.unpack_from(body)
+        calls = pickle.loads(body[frames.CALLS_HEADER.size :])
+        for number, (function, arguments) in enumerate(calls, first):
+            self.function = function or self.function
+            if self.token < number:
+                self.token = self.ends.take_token()
+            if self.token == number:
+                self.run_call(number, arguments)
+        self.ends.wake()
+
+    def run_call(self, number, arguments):
+        times = self.ends.times
+        times[0] = time.monotonic()
+        try:
+            function, positional, named = self.program.load_call(self.function, arguments)
+            # Its duration excludes the imports, which only the first call causes.
+            begin = times[1] = time.monotonic()
+            value = function(*positional, **named)
+            times[1] = 0
+            is_ok, content = True, self.program.dumps(value)
+        except BaseException as error:
+            begin, times[1] = times[0], 0
+            self.leave_if_forked(error)
+            is_ok, content = False, self.program.describe(error)
+        self.leave_if_forked(None)
+
+        if self.files:
+            self.files.send_changes()
+        self.end_output()
+
+        end = len(content) - len(content) % frames.PIECE_SIZE
+        for offset in range(0, end, frames.PIECE_SIZE):
+            self.ends.send(frames.PART, content[offset : offset + frames.PIECE_SIZE])
+        header = frames.RESULT_HEADER.pack(number, is_ok, time.monotonic() - begin)
+        self.ends.send(frames.RESULT, header, content[end:])
+        times[0] = 0
+
+    def leave_if_forked(self, error):
+        """Ends a process that a call has forked, which must not go on with the next call."""
+        if os.getpid() != self.pid:
+            has_code = isinstance(error, SystemExit) and isinstance(error.code, int)
+            os._exit(error.code if has_code else int(error is not None))
+
+    def leave(self):
+        """Ends as an ordinary process does, but without the slow teardown of its modules."""
+        if self.program:
+            self.join_threads()
+            atexit._run_exitfuncs()
+            self.program.report_failures()
+        if self.program and self.files:
+            self.files.send_changes(is_last=True)
+
+        self.end_output()
+        self.ends.send(frames.BYE)
+        os._exit(0)
+
+    def join_threads(self):
+        def give_up(*_):
+            raise TimeoutError
+
+        signal.signal(signal.SIGALRM, give_up)
+        signal.alarm(_THREAD_SECONDS)
+        try:
+            if "threading" in sys.modules:
+                sys.modules["threading"]._shutdown()
+        except TimeoutError:
+            text = f"a thread of a call was still running {_THREAD_SECONDS} s after the last call"
+            self.ends.send(frames.ERROR, text.encode())
+        signal.alarm(0)
+
+
+def flush_output():
+    for stream in (sys.stdout, sys.stderr):
+        try:
+            stream.flush()
+        except (AttributeError, OSError, ValueError):
+            pass
