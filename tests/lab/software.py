@@ -63,6 +63,5 @@ def copy_venv(venv):
             script.chmod(0o755)
 
     (packages,) = venv.glob("lib/*/site-packages")
-    for source in ["python/src", "python/snakemake/src"]:
-        copy_tree(REPOSITORY / source, packages)
+    copy_tree(REPOSITORY / "python/src", packages)
     return venv

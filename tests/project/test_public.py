@@ -9,6 +9,8 @@ import shlex
 
 import pytest
 
+from lab.software import REPOSITORY, copy_tree
+
 pytestmark = pytest.mark.public
 
 COMMIT = "git add -A && git -c user.name=ann -c user.email=ann@example.org commit -qm import"
@@ -43,6 +45,31 @@ from matplotlib import pyplot
 pyplot.plot([len(path.read_text()) for path in sorted(pathlib.Path("data").iterdir())])
 pyplot.savefig("plot.png")
 print("plot", hashlib.md5(pathlib.Path("plot.png").read_bytes()).hexdigest())
+"""
+CONDA_RULES = """rule all:
+    input: expand("{name}.txt", name=["a", "b"])
+rule query:
+    output: "{name}.txt"
+    conda: "jq.yaml"
+    shell: "command -v jq > {output}; jq -n '6 * 7' >> {output}"
+"""
+# From Optuna's page on parallelization.
+OPTUNA_EXAMPLE = """import optuna
+from optuna.storages import JournalStorage
+from optuna.storages.journal import JournalFileBackend
+from ziggurat import Executor
+
+def load():
+    storage = JournalStorage(JournalFileBackend(file_path="./journal.log"))
+    return optuna.create_study(study_name="study", storage=storage, load_if_exists=True)
+
+def run(_):
+    load().optimize(lambda trial: (trial.suggest_float("x", -10, 10) - 2) ** 2, n_trials=3)
+
+if __name__ == "__main__":
+    with Executor(WORKERS) as pool:
+        list(pool.map(run, range(4)))
+    print(len(load().trials), "trials")
 """
 
 
@@ -85,6 +112,10 @@ def make_venv(ann, *packages):
         f".venv/bin/pip install -q {shlex.join(packages)}",
     )
     ann.profile = ". .venv/bin/activate; "
+
+
+def add_our_package(ann):
+    copy_tree(REPOSITORY / "python/src", next(ann.folder.glob(".venv/lib/*/site-packages")))
 
 
 def compare(ann, command, wanted):
@@ -246,6 +277,36 @@ def test_snakemake_counts_words_and_a_conda_environment_plots_them(ann):
 
     ann.profile = "export CONDA_PREFIX=~/conda PATH=~/conda/bin:$PATH; "
     compare(ann, "python plot.py", r"plot \w+")
+
+
+def test_our_plugin_for_snakemake_runs_a_rule_in_its_conda_environment(ann):
+    environment = "channels: [conda-forge]\ndependencies: [jq]\n"
+    ann.write({"Snakefile": CONDA_RULES, "jq.yaml": environment})
+    make_venv(ann, "snakemake==9.27.2", "cloudpickle")
+    add_our_package(ann)
+    # The laptop has no network, so it builds the environment from conda's cache.
+    install(
+        ann,
+        "micromamba create -q -y -p ~/conda -c conda-forge conda; "
+        "~/conda/bin/conda env create -q -p ~/unused -f jq.yaml; rm -r ~/unused",
+    )
+    ann.profile += ". ~/conda/etc/profile.d/conda.sh; export CONDA_OFFLINE=1; "
+
+    ann.ok("snakemake --executor ziggurat --jobs 2 --sdm conda")
+
+    ann.ok("grep -c '/.snakemake/conda/.*/jq$' a.txt; tail -1 b.txt", "1\n42\n")
+
+
+def test_optuna_has_all_trials_in_its_journal_or_raises(ann):
+    make_venv(ann, "optuna==4.5.0", "cloudpickle")
+    add_our_package(ann)
+
+    ann.write({"study.py": OPTUNA_EXAMPLE.replace("WORKERS", "1")})
+    ann.ok("python study.py && rm journal.log", "12 trials\n")
+
+    ann.write({"study.py": OPTUNA_EXAMPLE.replace("WORKERS", "4")})
+    ended = ann.run("python study.py")
+    assert ended.output == "12 trials\n" or ended.code and "journal.log" in ended.error, ended
 
 
 def test_a_chapter_imports_and_reads_from_the_directories_above_it(ann):

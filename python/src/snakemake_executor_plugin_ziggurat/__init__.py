@@ -15,7 +15,12 @@ from snakemake_interface_common.exceptions import WorkflowError
 from snakemake_interface_executor_plugins.executors.base import SubmittedJobInfo
 from snakemake_interface_executor_plugins.executors.remote import RemoteExecutor
 from snakemake_interface_executor_plugins.jobs import JobExecutorInterface
-from snakemake_interface_executor_plugins.settings import CommonSettings, ExecutorSettingsBase
+from snakemake_interface_executor_plugins.settings import (
+    CommonSettings,
+    DeploymentMethod,
+    ExecutorSettingsBase,
+    SharedFSUsage,
+)
 from ziggurat import Client, Job, ZigguratError
 
 from .transfer import Step, Transfer, is_sent
@@ -79,6 +84,15 @@ class Executor(RemoteExecutor):
             raise WorkflowError(f"Cannot connect to Ziggurat: {error}") from None
         self.transfer: Optional[Transfer] = None
         self.next_seconds_between_status_checks = _PAUSE
+        if DeploymentMethod.CONDA in self.workflow.deployment_settings.deployment_method:
+            self.share_conda_environments()
+
+    def share_conda_environments(self) -> None:
+        """Builds them here, once. Jobs see them at their own paths, as on a shared file system."""
+        self.workflow.storage_settings.shared_fs_usage |= {SharedFSUsage.SOFTWARE_DEPLOYMENT}
+        self.workflow.deployment_settings.conda_prefix = self.workflow.persistence.conda_env_path
+        self.dag.update_conda_envs()
+        self.dag.create_conda_envs()
 
     def get_python_executable(self) -> str:
         return shlex.quote(self.settings.python or sys.executable)
@@ -86,6 +100,11 @@ class Executor(RemoteExecutor):
     def additional_general_args(self) -> str:
         # Overrides any --directory of the user, which names a path on this machine.
         return "--directory ."
+
+    def get_job_exec_prefix(self, job: JobExecutorInterface) -> str:
+        # Here `conda` may be a function of the shell.
+        base = self.workflow.conda_base_path
+        return f"export PATH=$PATH:{shlex.quote(base)}/condabin" if base else ""
 
     def run_job(self, job: JobExecutorInterface) -> None:
         self.submit([job])

@@ -33,7 +33,8 @@ _TRIES = 3
 # from its shadow directories, and these break if TMPDIR contains a link.
 _SCRIPT = """\
 export TMPDIR=$(realpath "$TMPDIR"); export XDG_CACHE_HOME=$TMPDIR PATH=$(dirname "$0"):$PATH
-(eval "$ZG_PARAM_command"); code=$?; rm -rf .snakemake; exit $code"""
+(eval "$ZG_PARAM_command"); code=$?
+for path in .snakemake/*; do [ "$path" = .snakemake/conda ] || rm -rf "$path"; done; exit $code"""
 
 
 @dataclass
