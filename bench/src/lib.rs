@@ -7,6 +7,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod cluster;
+mod lab;
 pub mod reference;
 mod stand_in;
 pub mod virtual_cluster;
@@ -15,6 +16,7 @@ pub mod workload;
 use std::time::{Duration, Instant};
 
 pub use cluster::{BenchCluster, binaries};
+pub use lab::run_in_lab;
 pub use stand_in::StandIn;
 
 /// Number of rounds of each side. Odd, so that the median is one of them.
