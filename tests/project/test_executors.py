@@ -11,6 +11,7 @@ These tests keep `zg dev`, because some need its shared gateway, which listens o
 import ast
 import itertools
 import json
+import re
 import shutil
 from pathlib import Path
 
@@ -194,6 +195,48 @@ def test_a_worker_that_has_left_is_trusted_only_if_no_seller_could_run_the_job(p
         ann.write({"check.py": CHECKER})
         ann.ok(f"python check.py {own}")
         ann.fails(f"python check.py {bought}", "which has left", "They are not unpickled")
+
+
+SHARER = f"""import os
+{OURS}
+data = os.urandom(10_000_000)
+with Executor(2, python="python3") as executor:
+    for _ in range(3):
+        assert list(executor.map(len, [data] * 20)) == [len(data)] * 20
+"""
+
+
+def test_equal_bytes_leave_the_laptop_once(start_cluster):
+    cluster = start_cluster(workers=1, delay=0.02)
+    ann = cluster.login("ann")
+    ann.activate(make_venv(cluster.laptop.folder / "venv"))
+    ann.write({"share.py": SHARER})
+
+    with cluster.laptop.link.measure() as traffic:
+        ann.ok("python share.py")
+
+    assert 10_000_000 < traffic.bytes_up < 15_000_000
+
+
+PATIENT = f"""import time
+{OURS}
+with Executor(2, python="python3") as executor:
+    for number in executor.map(lambda number: time.sleep(0.1) or number, range(60)):
+        print("result", number, flush=True)
+"""
+
+
+def test_calls_go_on_after_an_outage_of_the_only_server(start_cluster):
+    cluster = start_cluster(workers=1)
+    ann = cluster.login("ann")
+    ann.activate(make_venv(cluster.laptop.folder / "venv"))
+    ann.write({"wait.py": PATIENT})
+    program = ann.start("wait", "python wait.py", "result")
+
+    cluster.operator.ok("all=$(pgrep ^zg); kill -STOP $all; sleep 10; kill -CONT $all")
+
+    assert program.wait(120) == 0, ann.log("wait")
+    assert re.findall(r"result (\d+)", ann.log("wait")) == [str(it) for it in range(60)]
 
 
 HOG = f"""import time

@@ -42,7 +42,7 @@ def test_a_closed_pipe_ends_zg_quietly_and_with_it_the_job(ann):
     until("the job has ended", lambda: not ann.json("job list", "jobs"))
 
 
-@pytest.mark.parametrize("command", ["submit --wait", "run --array 1-2"])
+@pytest.mark.parametrize("command", ["submit --wait", "run --array 1-300"])
 def test_input_that_cannot_be_streamed_fails_only_its_readers(ann, command):
     ann.ok(f"seq 5 | zg {command} -- true")
 

@@ -66,7 +66,11 @@ fn write_stream(
         match outgoing {
             Outgoing::Frames(frames) => send_all(socket, &frames)?,
             Outgoing::File(push) => files.send(&push, socket)?,
-            Outgoing::Written(paths) => paths.iter().for_each(|path| files.forget(path)),
+            Outgoing::Written(paths) => {
+                for path in &paths {
+                    files.forget(path);
+                }
+            }
             Outgoing::Blob(blob) => {
                 if !inputs.contains(&blob.name) && blobs.insert(blob.name.clone()) {
                     send_blob(socket, &blob)?;

@@ -372,7 +372,9 @@ mod tests {
         let bytes = content(5 * WINDOW_SIZE, 3);
         let mut pair = Pair::new([&bytes, b""]);
 
-        (0..30).for_each(|_| pair.exchange(true));
+        for _ in 0..30 {
+            pair.exchange(true);
+        }
 
         assert!(pair.is_complete());
         assert_eq!(pair.sent, bytes.len());
@@ -383,7 +385,9 @@ mod tests {
         let bytes = content(5 * WINDOW_SIZE, 3);
         let mut pair = Pair::new([&bytes, b""]);
 
-        (0..30).for_each(|_| pair.exchange(false));
+        for _ in 0..30 {
+            pair.exchange(false);
+        }
 
         assert_eq!(pair.sides[0].unwritten.len(), 3 * WINDOW_SIZE);
         assert_eq!(pair.sent, WINDOW_SIZE);

@@ -321,6 +321,22 @@ def test_an_open_file_is_flushed_and_its_last_bytes_come_back_at_the_end():
     assert Path("journal").read_text() == "line\nline\nend\n"
 
 
+def test_the_files_of_a_program_that_a_call_leaves_running_come_back():
+    with Executor(1) as executor:
+        executor.submit(lambda: subprocess.Popen("sleep 2; echo late > late", shell=True).pid)
+
+    assert Path("late").read_text() == "late\n"
+
+
+def test_explain_counts_the_failed_calls_of_a_process():
+    with Executor(1) as executor:
+        futures = [executor.submit(divmod, 1, number) for number in range(3)]
+    job = futures[0].job
+    job.wait(60)
+
+    assert "1 of 3 calls failed: ZeroDivisionError" in zg("job", "explain", str(job.number))
+
+
 def test_a_large_change_reaches_later_calls():
     with Executor(1) as executor:
         assert executor.submit(os.path.exists, "many").result() is False

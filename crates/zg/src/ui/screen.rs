@@ -69,7 +69,9 @@ impl TerminalMode {
             (true, cooked) => {
                 self.cooked = cooked.or_else(|| tcgetattr(io::stdin()).ok());
                 let mut raw = self.cooked.clone();
-                raw.iter_mut().for_each(Termios::make_raw);
+                if let Some(raw) = &mut raw {
+                    raw.make_raw();
+                }
                 raw
             }
             (false, cooked) => cooked,

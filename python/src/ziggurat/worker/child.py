@@ -1,6 +1,7 @@
 """The process that runs the calls of an executor's chunk, one after the other."""
 
 import atexit
+import gc
 import mmap
 import os
 import pickle
@@ -14,8 +15,8 @@ from . import forwarding, frames
 from .files import FileExchange, StaleProcess
 from .program import ClientProgram, mapped_input
 
-# Seconds that the threads of calls may take to end, when the process leaves.
-_THREAD_SECONDS = 30
+# Seconds that the threads or programs of calls may take to end, when the process leaves.
+_LEFTOVER_SECONDS = 30
 
 
 class Child:
@@ -160,8 +161,9 @@ class Child:
     def leave(self):
         """Ends as an ordinary process does, but without the slow teardown of its modules."""
         if self.program:
-            self.join_threads()
+            self.wait_for("thread", _join_threads)
             atexit._run_exitfuncs()
+            self.wait_for("program", _wait_for_programs)
             self.program.report_failures()
         if self.program and self.files:
             self.files.send_changes(is_last=True)
@@ -170,19 +172,40 @@ class Child:
         self.ends.send(frames.BYE)
         os._exit(0)
 
-    def join_threads(self):
+    def wait_for(self, what, wait):
+        """Makes `shutdown` raise if `wait` takes too long, because files may then be missing."""
+
         def give_up(*_):
             raise TimeoutError
 
         signal.signal(signal.SIGALRM, give_up)
-        signal.alarm(_THREAD_SECONDS)
+        signal.alarm(_LEFTOVER_SECONDS)
         try:
-            if "threading" in sys.modules:
-                sys.modules["threading"]._shutdown()
+            wait()
         except TimeoutError:
-            text = f"a thread of a call was still running {_THREAD_SECONDS} s after the last call"
+            text = f"a {what} of a call was still running {_LEFTOVER_SECONDS} s after the last call"
             self.ends.send(frames.ERROR, text.encode())
         signal.alarm(0)
+
+
+def _join_threads():
+    if "threading" in sys.modules:
+        sys.modules["threading"]._shutdown()
+
+
+def _wait_for_programs():
+    """Waits for those of `subprocess`. The helpers of `multiprocessing` end only after us."""
+    try:
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+    except ChildProcessError:
+        return
+
+    import subprocess
+
+    for program in gc.get_objects():
+        # One with a pipe for its input serves this process, and waits for the end of that pipe.
+        if issubclass(type(program), subprocess.Popen) and program.stdin is None:
+            program.wait()
 
 
 def flush_output():

@@ -168,7 +168,9 @@ impl RunStdin {
 
 impl Drop for RunStdin {
     fn drop(&mut self) {
-        self.own.iter().for_each(RecordSocket::close);
+        if let Some(own) = &self.own {
+            own.close();
+        }
     }
 }
 
