@@ -166,11 +166,32 @@ fn a_restart_from_a_snapshot_restores_the_same_state() {
     assert!(before.encode() == after.encode());
 }
 
+/// Time after which a lack of disk space is final.
+const DISK_PATIENCE: Duration = Duration::from_secs(3);
+
+#[test]
+fn a_disk_that_is_full_for_a_moment_fails_no_request() {
+    let mut master = a_master().build();
+    let busy = "1: error busy #1: the disk of the master is full: the request waits for free space";
+
+    for _ in 0..2 {
+        master.step(Event::DiskLow { is_low: true });
+        master.wait(DISK_PATIENCE - Duration::from_secs(1));
+        let waits = master.receives(CLIENT_PEER, submit(1, J1, &a_spec(1)));
+        assert_eq!(waits, [busy]);
+        master.step(Event::DiskLow { is_low: false });
+    }
+
+    let accepted = master.receives(CLIENT_PEER, submit(1, J1, &a_spec(1)));
+    assert_eq!(accepted, ["1: job_accepted #1 number 1"]);
+}
+
 #[test]
 fn requests_are_refused_while_the_disk_is_full() {
     let mut master = a_master().build();
     master.receives(CLIENT_PEER, submit(1, J1, &a_spec(1)));
     master.step(Event::DiskFull);
+    master.wait(DISK_PATIENCE);
     let refused = master.receives(CLIENT_PEER, submit(2, J2, &a_spec(1)));
     assert_eq!(
         refused,
@@ -195,6 +216,7 @@ fn on_a_low_disk_only_new_jobs_and_files_are_refused() {
         master.receives(CLIENT_PEER, submit(n, job, &a_spec(2)));
     }
     master.step(Event::DiskLow { is_low: true });
+    master.wait(DISK_PATIENCE);
     let full = "the disk of the master is full";
     let refused = master.receives(CLIENT_PEER, submit(3, JobId([3; 16]), &a_spec(1)));
     assert_eq!(refused, [format!("1: error disk_full #3: {full}")]);

@@ -80,6 +80,24 @@ fn a_chunk_that_fills_the_disk_fails_alone_and_says_why() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_job_is_accepted_right_after_the_master_has_seen_a_full_disk() {
+    let disk = SmallDisk::mount(256);
+    let dev = Dev::start_on(&disk);
+    let held = dev.submit(&["--no-input", "--hold", "--", "true"]);
+
+    // The master looks at its disk when it writes.
+    fs::write(disk.path("flood"), vec![0; 220 << 20]).expect("written");
+    dev.zg(&["job", "cancel", &held]).expect_success();
+    fs::remove_file(disk.path("flood")).expect("removed");
+
+    let job = dev.submit(&["--no-input", "--", "true"]);
+    dev.expect_finished(&job);
+    let log = fs::read_to_string(dev.cluster.join("master1.log")).expect("a log");
+    assert!(log.contains("the disk is almost full"), "{log}");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_chunk_that_takes_all_inodes_fails_alone_and_says_why() {
     let disk = SmallDisk::with_inodes(4_000);
     let dev = Dev::start_on(&disk);

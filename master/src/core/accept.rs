@@ -320,8 +320,7 @@ impl Core {
             // fail for good. On a full disk, reply `Busy` so that the client does not consider this
             // master dead.
             if self.is_disk_full && matches!(reply.key, RequestKey::Numbered { .. }) {
-                let detail = "the disk of the master is full: the request waits for free space";
-                self.refuse(&reply, ErrorReply::new(ErrorCode::Busy, detail), turn);
+                self.refuse(&reply, ErrorReply::disk_busy(), turn);
             }
             return;
         }
@@ -333,16 +332,7 @@ impl Core {
         // When disk space is low, requests that end or delete something are accepted, because they
         // may free space.
         if self.is_disk_full || (self.is_disk_low && is_new) {
-            // `NotReady` makes the client ask again, until it finds the next leader.
-            let error = if self.raft.is_handing_over() {
-                ErrorReply::new(
-                    ErrorCode::NotReady,
-                    "the disk of the master is full: another master takes over",
-                )
-            } else {
-                ErrorReply::disk_full()
-            };
-            return self.refuse(&reply, error, turn);
+            return self.refuse(&reply, self.no_disk_space(turn.now), turn);
         }
 
         let limits = &self.config.limits;

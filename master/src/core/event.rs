@@ -206,6 +206,11 @@ impl ErrorReply {
         )
     }
 
+    pub(super) fn disk_busy() -> Self {
+        let detail = "the disk of the master is full: the request waits for free space";
+        Self::new(ErrorCode::Busy, detail)
+    }
+
     pub(super) fn disk_full() -> Self {
         Self::new(ErrorCode::DiskFull, "the disk of the master is full")
     }

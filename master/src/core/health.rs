@@ -2,14 +2,17 @@
 
 use wire::health::{DiskState, MasterHealth, TableUse, Upkeep};
 use wire::record::NodeRecord;
-use wire::{Duration, Instant, NodeId};
+use wire::{Duration, ErrorCode, Instant, NodeId};
 
 use super::Core;
-use super::event::{LogLevel, Turn};
+use super::event::{ErrorReply, LogLevel, Turn};
 use super::state::{Caller, Membership};
 
 /// The disk counts as stalled if a write has been pending for this long.
 const STALL_MIN: Duration = Duration::from_secs(5);
+/// Time for which clients are asked to wait for disk space. A worker on the same disk needs less to
+/// kill a chunk that fills it.
+const DISK_PATIENCE: Duration = Duration::from_secs(3);
 /// Time without a leader that is not worth a line in the log. An election takes less.
 const LEADERLESS_MIN: Duration = Duration::from_secs(3);
 
@@ -37,6 +40,27 @@ impl Core {
             true => self.peers.disk(node, now),
             false => self.presence.disk(node),
         }
+    }
+
+    /// Called before the disk is marked as low or full.
+    pub(super) fn start_disk_patience(&mut self, now: Instant) {
+        if !self.is_disk_low && !self.is_disk_full {
+            self.disk_patience_ends_at = now + DISK_PATIENCE;
+        }
+    }
+
+    /// The reply to a request for which the disk has no room. After `NotReady` and `Busy`, the client
+    /// asks again.
+    pub(super) fn no_disk_space(&self, now: Instant) -> ErrorReply {
+        if self.raft.is_handing_over() {
+            let detail = "the disk of the master is full: another master takes over";
+            return ErrorReply::new(ErrorCode::NotReady, detail);
+        }
+
+        if now < self.disk_patience_ends_at {
+            return ErrorReply::disk_busy();
+        }
+        ErrorReply::disk_full()
     }
 
     /// Transfers leadership if this master cannot write well, and another one can.

@@ -133,6 +133,8 @@ pub struct Core {
     are_seeds_imported: bool,
     is_disk_full: bool,
     is_disk_low: bool,
+    /// Until then, a low or full disk refuses no request for good.
+    disk_patience_ends_at: Instant,
     /// Time of the newest daily backup of this master.
     backed_up_at: Option<WallTime>,
     troubles: health::Troubles,
@@ -226,6 +228,7 @@ impl Core {
             are_seeds_imported: false,
             is_disk_full: false,
             is_disk_low: false,
+            disk_patience_ends_at: now,
             backed_up_at: None,
             troubles: health::Troubles::default(),
             leading_since: None,
@@ -356,10 +359,12 @@ impl Core {
             Event::SegmentNotStored { ticket } => self.archiver.on_not_stored(ticket, now),
             Event::BuildChecked { ticket, refusal } => self.on_build_checked(ticket, refusal, turn),
             Event::DiskFull => {
+                self.start_disk_patience(now);
                 self.is_disk_full = true;
                 self.step_down_if_sick(now);
             }
             Event::DiskLow { is_low } => {
+                self.start_disk_patience(now);
                 self.is_disk_low = is_low;
                 self.step_down_if_sick(now);
             }
