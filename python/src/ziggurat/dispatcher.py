@@ -80,6 +80,8 @@ class _Process:
     # Whether a call was running when it crashed, and how it has ended.
     crash: Optional[tuple[bool, str]] = None
     open_file: str = ""
+    # True while programs run that its calls have left behind.
+    has_programs: bool = False
 
 
 class Dispatcher:
@@ -424,6 +426,7 @@ class Dispatcher:
             process.crash, process.is_leaving = (bool(body[0]), text[1:]), True
         elif kind == frames.BYE:
             process.is_leaving = True
+            process.has_programs = False
             if process.error is not None:
                 late = CallError(f"after its last call, a process has failed: {process.error}")
                 self._fail_late(late)
@@ -436,7 +439,7 @@ class Dispatcher:
         _failed.add(self)
 
     def _on_result(self, process: _Process, body: bytes) -> None:
-        number, is_ok, seconds = frames.RESULT_HEADER.unpack_from(body)
+        number, is_ok, seconds, process.has_programs = frames.RESULT_HEADER.unpack_from(body)
         call = process.queue.remove(number)
         process.queue.is_slow = False
         self._scheduler.measured(call.kind, seconds)
@@ -480,6 +483,12 @@ class Dispatcher:
         self._flush_output(process)
         if process.open_file and cause != "left" and not is_stopped and not crash:
             text = f"a process has vanished while {process.open_file} was open. {hint}"
+            self._fail_late(CallError(text))
+        if process.has_programs:
+            text = (
+                "a process has ended before a program that a call had left running, so its files "
+                f"may be missing. Wait for it in the call. {hint}"
+            )
             self._fail_late(CallError(text))
 
         calls = [call for call, _ in process.queue.calls.values()]

@@ -6,7 +6,9 @@ import contextlib
 import functools
 import importlib
 import itertools
+import multiprocessing
 import os
+import pty
 import shutil
 import signal
 import sqlite3
@@ -321,9 +323,55 @@ def test_an_open_file_is_flushed_and_its_last_bytes_come_back_at_the_end():
     assert Path("journal").read_text() == "line\nline\nend\n"
 
 
-def test_the_files_of_a_program_that_a_call_leaves_running_come_back():
-    with Executor(1) as executor:
-        executor.submit(lambda: subprocess.Popen("sleep 2; echo late > late", shell=True).pid)
+def test_shutdown_names_a_program_that_outlives_its_process():
+    with pytest.raises(CallError, match="'sleep'.* still running"), Executor(1) as executor:
+        executor.submit(os.system, "setsid -f sleep 1000").result()
+
+
+def test_programs_that_wait_for_their_process_end_with_it():
+    def start():
+        terminal, other_end = pty.openpty()
+        sys.kept = [
+            subprocess.Popen(["cat"], stdin=other_end, stderr=subprocess.DEVNULL),
+            subprocess.Popen(["yes"], stdout=subprocess.PIPE),
+            subprocess.Popen("sleep 1; echo; echo 1 > talked", shell=True, stdout=subprocess.PIPE),
+            os.popen("sort > sorted", "w"),
+        ]
+        sys.kept[-1].write("b\na\n")
+
+    with Executor(1, initializer=os.system, initargs=["(sleep 1000; :) &"]) as executor:
+        executor.submit(start).result()
+
+    assert Path("sorted").read_text() == "a\nb\n" and Path("talked").read_text() == "1\n"
+
+
+def test_shutdown_raises_if_a_process_dies_before_a_child_of_its_fork_server():
+    def start():
+        multiprocessing.get_context("forkserver").Process(target=time.sleep, args=[20]).start()
+
+    with pytest.raises(CallError, match="left running"), Executor(1) as executor:
+        executor.submit(start).result()
+        assert executor.submit(os._exit, 1).exception()
+
+
+def test_shutdown_raises_if_a_process_dies_before_the_program_of_an_earlier_call():
+    with pytest.raises(CallError, match="left running"), Executor(1) as executor:
+        executor.submit(abs, 1).result()
+        executor.submit(os.system, "(sleep 20; echo late > late) &").result()
+        assert executor.submit(os._exit, 1).exception()
+
+
+def test_helpers_and_programs_that_have_ended_are_no_loss():
+    import joblib
+
+    def use_joblib():
+        return joblib.Parallel(2)(joblib.delayed(abs)(number) for number in range(2))
+
+    with Executor(1, initializer=os.system, initargs=["sleep 1000 &"]) as executor:
+        executor.submit(os.system, "(sleep 0.5; echo late > late) &").result()
+        executor.submit(time.sleep, 2).result()
+        assert executor.submit(use_joblib).result() == [0, 1]
+        assert executor.submit(os._exit, 1).exception()
 
     assert Path("late").read_text() == "late\n"
 

@@ -1,7 +1,6 @@
 """The process that runs the calls of an executor's chunk, one after the other."""
 
 import atexit
-import gc
 import mmap
 import os
 import pickle
@@ -11,7 +10,7 @@ import sys
 import time
 import traceback
 
-from . import forwarding, frames
+from . import forwarding, frames, leftovers
 from .files import FileExchange, StaleProcess
 from .program import ClientProgram, mapped_input
 
@@ -20,10 +19,12 @@ _LEFTOVER_SECONDS = 30
 
 
 class Child:
-    def __init__(self, ends, layers):
+    def __init__(self, ends, layers, sees_detached):
         self.ends, self.layers, self.pid = ends, layers, os.getpid()
+        self.sees_detached = sees_detached
         ends.become_child()
         self.files = self.program = None
+        self.leftovers = leftovers.ProgramFinder()
         # The token that was taken last.
         self.token = -1
         self.function = None
@@ -95,6 +96,11 @@ class Child:
                 "calls run on a worker without a sandbox, where absolute paths do not lead to the "
                 "copy of your folder. See: zg doctor"
             )
+        if not self.sees_detached:
+            self.warn(
+                "the workers' Python has no ctypes, so programs that calls start in the background "
+                "are killed without notice when their process leaves"
+            )
 
         self.program.import_script()
         forwarding.replace_handlers(setup["logging"], self.ends.send)
@@ -104,6 +110,7 @@ class Child:
         self.ends.send(frames.IMPORTED)
 
         self.program.initialize()
+        self.leftovers.exempt_servers()
         for path in self.files.discard_changes()[:1] if self.files else []:
             self.warn(f"the initializer has written {path}, but only what calls write comes back")
         self.end_output()
@@ -141,6 +148,8 @@ class Child:
             is_ok, content = False, self.program.describe(error)
         self.leave_if_forked(None)
 
+        # The files of a program that has ended before this look are among the changes.
+        has_programs = self.leftovers.has_programs()
         if self.files:
             self.files.send_changes()
         self.end_output()
@@ -148,7 +157,7 @@ class Child:
         end = len(content) - len(content) % frames.PIECE_SIZE
         for offset in range(0, end, frames.PIECE_SIZE):
             self.ends.send(frames.PART, content[offset : offset + frames.PIECE_SIZE])
-        header = frames.RESULT_HEADER.pack(number, is_ok, time.monotonic() - begin)
+        header = frames.RESULT_HEADER.pack(number, is_ok, time.monotonic() - begin, has_programs)
         self.ends.send(frames.RESULT, header, content[end:])
         times[0] = 0
 
@@ -161,9 +170,12 @@ class Child:
     def leave(self):
         """Ends as an ordinary process does, but without the slow teardown of its modules."""
         if self.program:
-            self.wait_for("thread", _join_threads)
+            if not _ends_in_time(_join_threads):
+                self.report_leftover("a thread")
             atexit._run_exitfuncs()
-            self.wait_for("program", _wait_for_programs)
+            if not _ends_in_time(self.leftovers.wait, self.ends.descriptors()):
+                names = {f"'{it.name}'" for it in self.leftovers.found}
+                self.report_leftover(f"the program {', '.join(sorted(names))}")
             self.program.report_failures()
         if self.program and self.files:
             self.files.send_changes(is_last=True)
@@ -172,40 +184,36 @@ class Child:
         self.ends.send(frames.BYE)
         os._exit(0)
 
-    def wait_for(self, what, wait):
-        """Makes `shutdown` raise if `wait` takes too long, because files may then be missing."""
+    def report_leftover(self, what):
+        """Makes `shutdown` raise."""
+        text = (
+            f"{what} was still running {_LEFTOVER_SECONDS} s after the last call, so its files may "
+            "be incomplete. Wait for it in the call, or end it with atexit"
+        )
+        self.ends.send(frames.ERROR, text.encode())
 
-        def give_up(*_):
-            raise TimeoutError
 
-        signal.signal(signal.SIGALRM, give_up)
-        signal.alarm(_LEFTOVER_SECONDS)
-        try:
-            wait()
-        except TimeoutError:
-            text = f"a {what} of a call was still running {_LEFTOVER_SECONDS} s after the last call"
-            self.ends.send(frames.ERROR, text.encode())
+class _Late(BaseException):
+    """No `except OSError` catches it, as it would `TimeoutError`."""
+
+
+def _ends_in_time(wait, *arguments):
+    def give_up(*_):
+        raise _Late
+
+    signal.signal(signal.SIGALRM, give_up)
+    signal.alarm(_LEFTOVER_SECONDS)
+    try:
+        wait(*arguments)
         signal.alarm(0)
+    except _Late:
+        return False
+    return True
 
 
 def _join_threads():
     if "threading" in sys.modules:
         sys.modules["threading"]._shutdown()
-
-
-def _wait_for_programs():
-    """Waits for those of `subprocess`. The helpers of `multiprocessing` end only after us."""
-    try:
-        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-    except ChildProcessError:
-        return
-
-    import subprocess
-
-    for program in gc.get_objects():
-        # One with a pipe for its input serves this process, and waits for the end of that pipe.
-        if issubclass(type(program), subprocess.Popen) and program.stdin is None:
-            program.wait()
 
 
 def flush_output():

@@ -66,6 +66,11 @@ class ChildEnds:
         for reader in self.outputs:
             self._unread_output.register(reader, select.POLLIN)
 
+    def descriptors(self):
+        """Those that the child uses."""
+        own = (self.orders.fileno(), self.results.fileno(), self.wake_writer)
+        return {1, 2, *own, *self.outputs, *self._output_writers}
+
     def send(self, kind, *parts):
         """The supervisor passes it on within moments."""
         self._unannounced += self.results.send(frames.frame(kind, *parts)) + _MESSAGE_COST

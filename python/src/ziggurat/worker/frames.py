@@ -65,8 +65,9 @@ RETURNED = 46  # the numbers of calls that will not run here
 ENDED = 47  # 1 if a call was running, and how the process has ended
 BYE = 48  # the process leaves; its other calls have not started
 OPEN_FILE = 49  # the name of a file that is open for writing between calls, or nothing
-# The number of the call, whether it has returned a value, and its seconds.
-RESULT_HEADER = struct.Struct("<Q?d")
+# The number of the call, whether it has returned a value, its seconds, and whether programs of
+# calls are still running.
+RESULT_HEADER = struct.Struct("<Q?d?")
 # The thread that has logged, and whether this is the last piece.
 LOG_HEADER = struct.Struct("<Q?")
 

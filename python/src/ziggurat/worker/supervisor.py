@@ -17,7 +17,7 @@ import stat
 import sys
 import time
 
-from . import frames
+from . import frames, leftovers
 from .child import Child
 from .ends import ChildEnds
 
@@ -43,12 +43,13 @@ def main():
     if is_contained:
         os.dup2(2, 1)
 
+    adopts_orphans = leftovers.adopt_orphans()
     ends = ChildEnds()
     pid = os.fork()
     if pid == 0:
         for descriptor in stream:
             os.close(descriptor)
-        Child(ends, layers).run()
+        Child(ends, layers, adopts_orphans).run()
 
     Supervisor(stream, ends, pid).run()
 
@@ -90,7 +91,8 @@ class Supervisor:
     def run(self):
         while True:
             readable = self.wait()
-            ended, status = os.waitpid(self.pid, os.WNOHANG)
+            status = self.reap()
+            ended = status is not None
 
             if self.input in readable:
                 self.read_client()
@@ -117,6 +119,13 @@ class Supervisor:
         if self.ends.wake_reader in readable:
             os.read(self.ends.wake_reader, 4_096)
         return readable
+
+    def reap(self):
+        """The status of the child, if it has ended. Other children are programs of its calls."""
+        while True:
+            pid, status = os.waitpid(-1, os.WNOHANG)
+            if pid in (0, self.pid):
+                return status if pid else None
 
     def read_client(self):
         try:
