@@ -114,6 +114,10 @@ def test_behaviour(ann, case):
     )
 
 
+def test_a_path_is_a_lock_for_at_most_one_call(ann):
+    ann.ok("python -m pytest -q -p no:cacheprovider --disable-plugin-autoload claims.py")
+
+
 def test_a_notebook_shows_its_progress_and_can_be_interrupted(ann):
     ann.write({"local.py": "def total(array, row): return float(array[row].sum())\n"})
     ann.ok("python notebook.py")

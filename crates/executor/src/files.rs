@@ -208,6 +208,13 @@ impl Files {
     fn check(&self, process: ProcessId, write: &Write, is_visible: bool) -> Result<(), WriteError> {
         let path = &write.header.path;
         let local = path.symlink_metadata().ok();
+        let may_have_missed = local.is_some() && self.history.has_gap(process);
+        let is_current =
+            self.history.may_write(process, path, write.header.version) && !may_have_missed;
+        if write.header.is_claim && local.is_some() && !is_current {
+            return Err(WriteError::Claimed(path.clone()));
+        }
+
         match write.header.kind {
             FileKind::SetUp => return Ok(()),
             FileKind::Temporary => return self.check_temporary(path),
@@ -228,10 +235,7 @@ impl Files {
             return Err(WriteError::Locked(path.clone()));
         }
 
-        let may_have_missed = local.is_some() && self.history.has_gap(process);
-        if self.history.may_write(process, path, write.header.version) && !may_have_missed
-            || write.is_harmless()
-        {
+        if is_current || write.is_harmless() {
             return Ok(());
         }
         Err(WriteError::Conflict(path.clone()))

@@ -103,6 +103,8 @@ pub(crate) struct FileHeader {
     pub modified_ns: i64,
     /// The bytes before this offset stay as they are.
     pub offset: u64,
+    /// From a process: its call may have created the path as a lock, which only one side can get.
+    pub is_claim: bool,
     pub path: PathBuf,
 }
 
@@ -212,17 +214,19 @@ impl FileHeader {
             mode: u32::from_le_bytes(take(body)?),
             modified_ns: i64::from_le_bytes(take(body)?),
             offset: u64::from_le_bytes(take(body)?),
+            is_claim: take(body)? != [0],
             path: OsStr::from_bytes(body).into(),
         })
     }
 
     pub(crate) fn append_to(&self, frames: &mut Vec<u8>) {
-        let parts: [&[u8]; 6] = [
+        let parts: [&[u8]; 7] = [
             &[self.kind as u8],
             &self.version.to_le_bytes(),
             &self.mode.to_le_bytes(),
             &self.modified_ns.to_le_bytes(),
             &self.offset.to_le_bytes(),
+            &[self.is_claim.into()],
             self.path.as_os_str().as_bytes(),
         ];
         append(frames, FILE, &parts);

@@ -63,6 +63,7 @@ impl SentFiles {
             mode: metadata.map_or(0, |it| it.mode() & 0o7777),
             modified_ns: metadata.map_or(0, |it| it.mtime() * 1_000_000_000 + it.mtime_nsec()),
             offset: 0,
+            is_claim: false,
             path: push.path.clone(),
         };
         if let Some(module) = &push.frozen {

@@ -47,6 +47,14 @@ pub(crate) enum WriteError {
     )]
     Conflict(PathBuf),
     #[error(
+        "this call has created {}, and so has another call or your program. None of its files were \
+         written. Calls that run at the same time do not see each other's files, so a path cannot \
+         be their lock. If it is no lock, create it before the calls, or a directory with \
+         exist_ok=True",
+        quoted(.0)
+    )]
+    Claimed(PathBuf),
+    #[error(
         "this call would replace {}, which it could not see. None of its files were written. Delete \
          the file, or let calls see it: zg allow --help",
         quoted(.0)
@@ -119,7 +127,7 @@ impl Writes {
 }
 
 impl Write {
-    /// True if another side may have done the same without a loss: for an empty file such as a lock,
+    /// True if another side may have done the same without a loss: for a file that stays empty,
     /// for the settings that a library writes into the home when it is imported, and for the files
     /// that mark a cache. Two equal counters or logs, however, mean that a change was lost.
     pub(crate) fn is_harmless(&self) -> bool {

@@ -9,7 +9,7 @@ import filecmp
 import os
 import stat
 import time
-from typing import NamedTuple
+from typing import NamedTuple, Optional
 
 from . import inotify
 
@@ -43,6 +43,13 @@ class FileState(NamedTuple):
     @property
     def is_directory(self):
         return self.mode == stat.S_IFDIR
+
+
+class Change(NamedTuple):
+    place: str
+    # `None` = removed.
+    state: Optional[FileState]
+    is_new: bool = False
 
 
 class ChangeFinder:
@@ -80,7 +87,7 @@ class ChangeFinder:
         self.suspects[place] = self.suspects.get(place) or bool(is_certain)
 
     def take(self, is_thorough=False):
-        """Returns the places that have changed with their states, in the order to apply them."""
+        """Returns the changes, in the order to apply them."""
         self.read_events()
         suspects, self.suspects = self.suspects, {}
         is_thorough, self.is_incomplete = is_thorough or self.is_incomplete, False
@@ -136,7 +143,7 @@ class ChangeFinder:
         if before and (not state or state.is_directory != before.is_directory):
             self.remove(place, changes)
         if state and (is_certain and not state.is_directory or self.differs(place, before, state)):
-            changes.append((place, state))
+            changes.append(Change(place, state, is_new=not before))
         self.remember(place, state)
 
         if state and state.is_directory and (self.watch(place) or is_thorough):
@@ -182,7 +189,7 @@ class ChangeFinder:
                 self.remove(f"{place}/{name}", changes)
 
         if before:
-            changes.append((place, None))
+            changes.append(Change(place, None))
         self.remember(place, None)
         self.watched.pop(place, None)
 

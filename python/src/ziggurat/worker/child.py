@@ -112,7 +112,10 @@ class Child:
         self.program.initialize()
         self.leftovers.exempt_servers()
         for path in self.files.discard_changes()[:1] if self.files else []:
-            self.warn(f"the initializer has written {path}, but only what calls write comes back")
+            self.warn(
+                f"the initializer has written {path}, but only what calls write comes back. "
+                "Other processes do not see it, so it cannot be a lock"
+            )
         self.end_output()
         self.ends.send(frames.READY)
         self.ends.wake()

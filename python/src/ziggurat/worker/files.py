@@ -7,6 +7,7 @@ import stat
 
 from . import frames
 from .changes import ChangeFinder, FileState
+from .claims import ClaimFinder
 from .open_files import OpenFiles
 
 # A file whose time is further from that of its last change was given this time on purpose.
@@ -41,6 +42,7 @@ class FileExchange:
         self.scratch_finder = ChangeFinder("/", [], lambda place: "/." in place, tops)
         self.scratch_finder.take()
 
+        self.claims = ClaimFinder()
         self.open_files = OpenFiles(self.root)
         self.open_name = b""
         # The version that each place has come from. That of the view is 0.
@@ -77,19 +79,20 @@ class FileExchange:
         """Sends what has changed since the last call of this or of `discard_changes`."""
         self.open_files.forget_users()
         if self.scratch_finder.has_events():
-            for place, state in self.scratch_finder.take():
+            for place, state, _ in self.scratch_finder.take():
                 if state and not state.is_directory:
                     self.send_header(frames.TEMPORARY, f"/{place}")
         if not (self.open_files.places or self.finder.has_events() or is_last):
             return
 
         changes = _without_refreshed_indexes(self.take_changes(is_last))
-        for place, state in sorted(changes, key=_time_of_file):
+        for place, state, is_new in sorted(changes, key=_time_of_file):
             if not place.startswith("tmp"):
-                self.send_file(place, state)
+                self.send_file(place, state, is_new and self.is_claim(place, state))
             elif state and not state.is_directory:
                 self.send_header(frames.TEMPORARY, self.path_of(place))
-        self.versions.update((place, frames.OWN_VERSION) for place, _ in changes)
+        self.versions.update((it.place, frames.OWN_VERSION) for it in changes)
+        self.claims.forget()
 
         places = sorted(self.open_files.places.values())
         name = os.fsencode(self.path_of(places[0])) if places else b""
@@ -98,25 +101,38 @@ class FileExchange:
             self.send(frames.OPEN_FILE, name)
 
     def discard_changes(self):
-        """Lets the client restore what has changed. Returns the files that a user might miss."""
+        """Lets the client restore what has changed. Returns the paths that a user might miss."""
         self.open_files.forget_users()
         self.scratch_finder.take()
 
-        written = []
-        for place, state in self.take_changes(False):
-            if not place.startswith("tmp") and not (state and state.is_directory):
+        missed = []
+        for place, state, is_new in self.take_changes(False):
+            if place.startswith("tmp"):
+                continue
+
+            if not (state and state.is_directory):
                 self.send_header(frames.SET_UP, self.path_of(place))
                 self.versions[place] = frames.OWN_VERSION
-                written.append((self.path_of(place), state))
-        settings = f"{self.home}/."
-        return [it for it, state in written if state and state.size and not it.startswith(settings)]
+            is_of_use = state and state.size or is_new and self.is_claim(place, state)
+            if is_of_use and not self.is_setting(place):
+                missed.append(self.path_of(place))
+
+        self.claims.forget()
+        return missed
+
+    def is_claim(self, place, state):
+        is_among_settings = self.is_setting(place.rpartition("/")[0])
+        return self.claims.is_claim(f"{self.root}/{place}", state, is_among_settings)
+
+    def is_setting(self, place):
+        return self.path_of(place).startswith(f"{self.home}/.")
 
     def take_changes(self, is_thorough):
         self.open_files.flush()
         used = self.finder.read_events()
         changes = self.finder.take(is_thorough)
 
-        places = [place for place, _ in changes] + (used or [])
+        places = [it.place for it in changes] + (used or [])
         places = [
             it for it in places if not it.startswith("tmp") and self.finder.is_changed_file(it)
         ]
@@ -127,18 +143,22 @@ class FileExchange:
         for place in self.open_files.written_mappings():
             self.finder.suspect(place, True)
         # Flushing may have changed a file again. It is sent once, in its last state.
-        later = dict(self.finder.take())
-        return [(place, state) for place, state in changes if not state or place not in later] + [
-            *later.items()
+        later = self.finder.take()
+        again = {it.place for it in later}
+        new = {it.place for it in changes if it.is_new}
+        earlier = [it for it in changes if not it.state or it.place not in again]
+        return earlier + [
+            it._replace(is_new=True) if it.state and it.place in new else it for it in later
         ]
 
-    def send_header(self, kind, path, version=0, mode=0, modified_ns=0):
-        header = frames.FILE_HEADER.pack(kind, version, stat.S_IMODE(mode), modified_ns, 0)
+    def send_header(self, kind, path, version=0, is_claim=False, mode=0, modified_ns=0):
+        mode = stat.S_IMODE(mode)
+        header = frames.FILE_HEADER.pack(kind, version, mode, modified_ns, 0, is_claim)
         self.send(frames.FILE, header, os.fsencode(path))
 
-    def send_file(self, place, state):
+    def send_file(self, place, state, is_claim):
         path = f"{self.root}/{place}"
-        about = self.path_of(place), self.versions.get(place, 0)
+        about = self.path_of(place), self.versions.get(place, 0), is_claim
         if state is None:
             self.send_header(frames.REMOVED, *about)
         elif state.is_directory:
@@ -167,7 +187,7 @@ class FileExchange:
 
     def open_incoming(self):
         """Returns where the content goes, or `None` if it cannot be used."""
-        place, kind, version, _, _, offset = self.incoming
+        place, kind, version, _, _, offset, _ = self.incoming
         path = f"{self.root}/{place}"
         is_in_place = kind == frames.REGULAR and self.finder.is_changed_file(place)
         if version and not is_in_place and self.open_files.is_used(place):
@@ -187,7 +207,7 @@ class FileExchange:
         return file
 
     def finish_incoming(self):
-        place, kind, version, mode, modified_ns, _ = self.incoming
+        place, kind, version, mode, modified_ns, _, _ = self.incoming
         path = f"{self.root}/{place}"
         if kind == frames.REGULAR:
             with self.content as file:
@@ -216,16 +236,16 @@ def _visible_names(directory):
 
 def _without_refreshed_indexes(changes):
     """Merely reading a repository changes its index, and nothing else in it."""
-    files = [place for place, state in changes if state and not state.is_directory]
+    files = [place for place, state, _ in changes if state and not state.is_directory]
     indexes = {place for place in files if place.endswith("/.git/index")}
     written = {it.partition("/.git/")[0] for it in files if "/.git/" in it and it not in indexes}
     refreshed = indexes - {f"{repository}/.git/index" for repository in written}
-    return [change for change in changes if change[0] not in refreshed]
+    return [change for change in changes if change.place not in refreshed]
 
 
 def _time_of_file(change):
     """Sorts files last, and in the order in which they were written, as `make` expects."""
-    _, state = change
+    state = change.state
     return (1, state.modified_ns) if state and not state.is_directory else (0, 0)
 
 
