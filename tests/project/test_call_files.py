@@ -14,7 +14,9 @@ OURS = (
 )
 
 
-@pytest.mark.parametrize("name", ["current_data.py", "late_programs.py", "odd_files.py"])
+@pytest.mark.parametrize(
+    "name", ["current_data.py", "late_programs.py", "many_locks.py", "odd_files.py"]
+)
 def test_calls_see_and_leave_the_same_files(ann, cluster, name):
     ann.activate(make_venv(ann.home / "venv"))
     program = (PROGRAMS / name).read_text()

@@ -38,6 +38,21 @@ def work_if_first(path):
     raise OSError
 
 
+def unless_forced(path, is_forced=False):
+    try:
+        os.mkdir(path)
+    except FileExistsError:
+        if not is_forced:
+            raise
+    fill(path)
+
+
+def ignore_another_error(path):
+    with contextlib.suppress(PermissionError):
+        os.mkdir(path)
+    fill(path)
+
+
 def publish(path):
     draft = tempfile.mkdtemp(dir=".")
     fill(draft)
@@ -84,6 +99,8 @@ CLAIMS = {
     "with-owner": with_owner,
     "unguarded": lambda path: [os.mkdir(path), fill(path)],
     "work-if-first": work_if_first,
+    "unless-forced": unless_forced,
+    "another-error": ignore_another_error,
     "rename": publish,
     "open": lambda path: open(path, "x").close(),
     "absolute": lambda path: os.close(os.open(os.path.abspath(path), os.O_CREAT | os.O_EXCL)),

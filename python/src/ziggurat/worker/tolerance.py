@@ -5,7 +5,12 @@ Such code means the same as `exist_ok=True`, and is common in libraries that a u
 
 import ast
 import functools
+import re
 import warnings
+
+# The classes that catch the error, and the conditions that tell it from other errors.
+_CATCHES = re.compile(r"\b(FileExistsError|(OS|IO|Environment)Error|os\.error|(Base)?Exception)\b")
+_TELLS_APART = re.compile(r"errno|EEXIST|isdir|is_dir")
 
 
 @functools.lru_cache(maxsize=None)
@@ -27,14 +32,24 @@ def lines_that_ignore_errors(source):
 
 def _ignores_errors(block):
     if isinstance(block, ast.With):
-        return "suppress(" in ast.unparse(block.items[0])
-    if not isinstance(block, ast.Try) or block.orelse or not block.handlers:
+        manager = ast.unparse(block.items[0])
+        return "suppress(" in manager and _CATCHES.search(manager)
+    if not isinstance(block, ast.Try) or block.orelse:
         return False
 
-    # A `raise` behind a condition is for other errors.
-    body = block.handlers[0].body
-    is_raised = any(isinstance(it, ast.Raise) for it in body)
-    return not is_raised and all(isinstance(it, (ast.Pass, ast.Raise)) for it in _statements(body))
+    for handler in block.handlers:
+        if handler.type is None or _CATCHES.search(ast.unparse(handler.type)):
+            return all(map(_lets_directory_exist, handler.body))
+    return False
+
+
+def _lets_directory_exist(statement):
+    """True for `pass`, and for a `raise` of other errors, but not for `if not force: raise`."""
+    if not isinstance(statement, ast.If):
+        return isinstance(statement, ast.Pass)
+
+    only_raises = all(isinstance(it, (ast.Pass, ast.Raise)) for it in _statements([statement]))
+    return only_raises and _TELLS_APART.search(ast.unparse(statement.test))
 
 
 def _makes_directory(statement):
