@@ -243,6 +243,33 @@ def test_calls_go_on_after_an_outage_of_the_only_server(start_cluster):
     assert re.findall(r"result (\d+)", ann.log("wait")) == [str(it) for it in range(60)]
 
 
+LATECOMER = f"""import os, time
+{OURS}
+with Executor(1, python="python3", idle_timeout=0.5) as executor:
+    executor.submit(abs, -1).result()
+    time.sleep(2)
+    print("idle", flush=True)
+    while not os.path.exists("go"):
+        time.sleep(0.1)
+    print("result", executor.submit(abs, -2).result())
+"""
+
+
+def test_an_executor_warns_while_it_cannot_ask_for_a_process(start_cluster):
+    cluster = start_cluster(workers=1)
+    ann = cluster.login("ann")
+    ann.activate(make_venv(cluster.laptop.folder / "venv"))
+    ann.write({"late.py": LATECOMER})
+    program = ann.start("late", "python late.py", "idle")
+
+    cluster.operator.ok("kill -STOP $(pgrep ^zg)")
+    ann.write({"go": ""})
+    until("it warns", lambda: "Trying again" in ann.log("late"), 120)
+    cluster.operator.ok("kill -CONT $(pgrep ^zg)")
+
+    assert program.wait(120) == 0 and "result 2" in ann.log("late"), ann.log("late")
+
+
 HOG = f"""import time
 {OURS}
 with Executor(python="python3") as executor:

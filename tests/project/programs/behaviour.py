@@ -66,6 +66,15 @@ def test_processes_stay_and_run_their_initializer_once():
     assert len(seen) <= 2 and {loads for _, loads in seen} == {"x"}
 
 
+def test_a_process_whose_calls_have_succeeded_finishes_its_chunk():
+    for _ in range(20):
+        with Executor(1) as executor:
+            future = executor.submit(abs, 1)
+
+        future.job.wait(60)
+        assert future.job.info()["state"] == "finished"
+
+
 def test_an_idle_process_leaves_and_a_later_one_has_the_same_code():
     Path("model.py").write_text("def f(): return 1")
     model = importlib.import_module("model")
@@ -162,6 +171,9 @@ def test_a_call_that_ends_its_process_reruns_no_neighbour():
         min(future.job.number for future in futures),
         max(future.job.number for future in futures) + 1,
     )
+    # `shutdown` does not wait until the cluster has recorded the end of a chunk.
+    for number in numbers:
+        client.job(number).wait(60)
     assert sorted(
         int(word) for job in numbers for word in zg("job", "logs", str(job)).split()
     ) == list(range(300))

@@ -108,7 +108,8 @@ class Supervisor:
         readers = [self.ends.wake_reader, *self.ends.outputs]
         if self.is_quiet:
             readers.append(self.ends.results)
-        if len(self.to_child) < _BACKLOG_MAX:
+        # After the goodbye, the client may close the stream before the child has ended.
+        if len(self.to_child) < _BACKLOG_MAX and not self.has_left:
             readers.append(self.input)
 
         timeout = _CHECK_SECONDS if self.open_count else min(self.idle_seconds, 1)
