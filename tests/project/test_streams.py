@@ -110,6 +110,17 @@ def test_ctrl_c_ends_a_loop_of_the_shell(ann, options):
     assert shell.wait(60) == -signal.SIGINT
 
 
+def test_ctrl_c_ends_a_loop_even_if_the_program_has_to_be_killed(ann):
+    ann.write({"deaf.sh": "trap '' INT; echo deaf; sleep 1000\n"})
+    loop = "for _ in 1 2; do zg run --grace 1s -- sh deaf.sh; done"
+    shell = ann.start("loop", f"bash -c '{loop}'", "deaf")
+    until("it runs", lambda: ann.json("job info last", "job")["chunks"]["running"])
+
+    os.killpg(shell.pid, signal.SIGINT)
+
+    assert shell.wait(20) == -signal.SIGINT
+
+
 class Tmux:
     """A terminal with a shell."""
 

@@ -87,7 +87,9 @@ fn main() -> ExitCode {
 }
 
 fn exit_with(code: ExitCode) -> ExitCode {
-    if code == ExitCode::from(128 + libc::SIGINT as u8) {
+    // A program that outlives the grace after Ctrl-C is killed.
+    let endings = [libc::SIGINT, libc::SIGKILL].map(|signal| ExitCode::from(128 + signal as u8));
+    if endings.contains(&code) {
         node::signal::end_if_interrupted();
     }
     code
