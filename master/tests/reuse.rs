@@ -29,7 +29,7 @@ fn cached(job: JobId, earlier: &[JobId]) -> Vec<u8> {
             cache: Some(JobCache {
                 earlier: earlier.to_vec(),
                 is_chosen: true,
-                ignores_numbers: false,
+                ..JobCache::default()
             }),
             ..a_spec(1)
         },

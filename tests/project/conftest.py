@@ -12,6 +12,7 @@ USUAL_KINDS = ["root", "rootless"]
 ON_COPYING_KINDS = [
     "test_each_chunk_gets_the_files_of_its_row",
     "test_one_changed_sample_runs_one_chunk_of_each_stage",
+    "test_each_cached_run_equals_the_uncached_one",
 ]
 COPYING_KINDS = ["no_overlay", "no_namespaces"]
 # This test is slow, and a container refuses its commands just as the kind `no_namespaces` does.

@@ -1,6 +1,6 @@
 """`--cache`. Programs print a random word, so the output itself shows which chunks have run.
 
-All of a view is in every key, so the tests of single rows use `--no-input`.
+`test_cache_property.py` compares cached runs with uncached ones.
 """
 
 RANDOM = "cat /proc/sys/kernel/random/uuid"
@@ -130,33 +130,154 @@ def test_each_part_of_a_key_runs_the_chunks_that_have_it(ann):
 
     change(4, "echo 1 > ../stdin", options="--stdin ../stdin")
     change(4, "echo 2 > ../stdin", "standard input changed", "--stdin ../stdin")
-    change(4, "true", options="--secret ONE")
+    run(0, "--secret ONE")
     change(0, "echo other | zg secret set ONE", options="--secret ONE")
 
 
-def test_any_change_in_a_view_is_named(ann):
-    ann.write({"notes": "1", "../tools/bin/tool": f"#!/bin/sh\n{RANDOM}\n"})
-    ann.profile = "PATH=~/tools/bin:$PATH; "
-    runs = Runs(ann)
-    line = "zg run --cache --name view -- tool"
-    runs.expect(1, line)
+COUNT = f'#!/bin/sh\nwc -l < "$1" > lines; {RANDOM}\n'
+COUNT_LINE = "zg run --cache --each-file 'data/*.csv' -- ./count {file}"
 
-    for change, reason in [
-        ("echo 2 > notes", "notes changed"),
-        ("touch notes", "notes changed"),
-        ("echo '#' >> ../tools/bin/tool", "tools/bin/tool changed"),
+
+def test_everyday_events_run_only_new_work(ann):
+    ann.write({f"data/{number}.csv": f"{number}\n" for number in range(10, 16)})
+    ann.write({"count": COUNT, "README.md": "1", "later.py": "import lib", "lib.py": ""})
+    ann.ok("git init -q .")
+    runs = Runs(ann)
+    runs.expect(3, COUNT_LINE.replace("*", "1[0-2]"))
+    runs.expect(3, COUNT_LINE)
+
+    for event in [
+        "echo more >> README.md",
+        "date > run.log",
+        "python3 later.py",
+        "echo swap > .count.swp",
+        "echo '#' >> later.py",
+        "chmod -R g+w .",
+        "find . -exec touch {} +",
+        "git add -A",
+        "zg get last out",
+        "echo x > ~/new-in-the-home",
     ]:
-        runs.expect(0, line)
-        runs.expect(1, f"{change}; {line}")
+        ann.ok(event)
+        runs.expect(0, COUNT_LINE)
+    runs.expect(0, COUNT_LINE.replace("*", "1[35]"))
+    runs.expect(0, COUNT_LINE.replace("run", "run --mem 100M"))
+
+    for count, event, reason in [
+        (1, "echo 9 > data/09.csv", "data/09.csv is new"),
+        (1, "echo 99 > data/11.csv", "data/11.csv changed"),
+        (0, "echo 11 > data/11.csv", "7 reused"),
+        (0, "rm data/12.csv", "6 reused"),
+        (6, "echo '#' >> count", "6 ran because count changed"),
+        (6, "echo 1 > lines", "6 ran because lines is new"),
+        (6, "export COLOR=red", "$COLOR changed"),
+        (6, "cp -a . ../copy; cd ../copy", "the path of the folder changed"),
+    ]:
+        runs.expect(count, f"{event}; {COUNT_LINE}")
         runs.explains(reason)
 
-    runs.expect(1, f"cp -a . ../copy; cd ../copy; {line}")
-    runs.explains("the path of the folder changed")
+
+def test_python_depends_on_the_names_beside_its_script_and_on_its_environment(ann):
+    ann.ok("python3 -m venv --without-pip .venv")
+    ann.activate(".venv")
+    packages = ann.ok("echo .venv/lib/*/site-packages").strip()
+    ann.write({f"{packages}/used.py": "", f"{packages}/unused.py": "", "README.md": "1"})
+    ann.write(
+        {
+            "work.py": "import uuid; open('o', 'w'); import lib, used; print(uuid.uuid4())",
+            "lib.py": "A = 1",
+        }
+    )
+    runs = Runs(ann)
+    line = "zg run --cache -- python work.py"
+    runs.expect(1, line)
+
+    for count, event, reason in [
+        (0, "echo more >> README.md", "1 reused"),
+        (0, "python -c 'import lib, unused'", "1 reused"),
+        (1, "echo 'A = 2' > lib.py", "lib.py changed"),
+        (1, "touch uuid.txt", "uuid.txt is new"),
+        (1, f"echo B = 1 > {packages}/used.py", "used.py changed"),
+    ]:
+        runs.expect(count, f"{event}; {line}")
+        runs.explains(reason)
+
+
+def test_programs_and_files_outside_the_project_count(ann, cluster):
+    ann.write({"../tools/bin/tool": f"#!/bin/sh\n{RANDOM}\n", "../common/module": "1"})
+    ann.profile = "PATH=~/tools/bin:/var/lib/lab/bin:$PATH; "
+    runs = Runs(ann)
+    script = (
+        "tool; cat ../common/module /var/lib/lab/ref/g.fa /var/lib/lab/index/*; "
+        "theirs --prefix=/var/lib/lab/db"
+    )
+    line = f"zg run --cache --name outside --shell '({script}) 2> /dev/null'"
+
+    def on_workers(command):
+        for machine in cluster.workers:
+            machine.root.ok(command)
+
+    on_workers(
+        "mkdir /var/lib/lab; cd /var/lib/lab; mkdir -p ref index/deep bin; echo 1 | tee ref/g.fa index/a db.1; "
+        "echo '#!/bin/sh' > bin/theirs; chmod +x bin/theirs; "
+        "find ref index bin db.1 -exec touch -d 2020-01-01 {} +"
+    )
+    runs.expect(1, line)
+    for name in ["ref/g.fa", "index/deep/b", "bin/theirs", "db.1"]:
+        runs.expect(0, line)
+        on_workers(f"echo '#' >> /var/lib/lab/{name}; touch -d 2021-01-01 /var/lib/lab/{name}")
+        runs.expect(1, line)
+        runs.explains(f"the worker's /var/lib/lab/{name.removesuffix('/deep/b')} changed")
+
+    for name in ["tools/bin/tool", "common/module"]:
+        runs.expect(1, f"echo '#' >> ../{name}; {line}")
+        runs.explains(f"{name} changed")
+
+
+def test_a_run_that_has_asked_for_a_file_is_reused(ann):
+    ann.write({"../data/large/a": "1", "../data/large/b": "1"})
+    ann.write({"read.sh": f"#!/bin/sh\ncat ~/data/*/a; echo; {RANDOM}\n"})
+    ann.ok("zg allow ~/data")
+    runs = Runs(ann)
+    for count, event in [
+        (1, "true"),
+        (0, "echo 2 > ~/data/large/b"),
+        (1, "echo 2 > ~/data/large/a"),
+    ]:
+        runs.expect(count, f"{event}; zg run --cache -- ./read.sh")
+
+
+def test_small_runs_and_a_refresh_do_not_hide_a_large_run(ann):
+    runs = Runs(ann)
+    line = f"zg run --cache --shell ': hide {{n}}; {RANDOM}' --param n="
+    runs.expect(8, f"{line}1-8")
+    for number in range(5, 11):
+        runs.expect(int(number > 8), f"{line}{number}")
+    runs.expect(0, f"{line}1-10")
+
+    runs.expect(1, f"{line}1-10 --array 2".replace("--cache", "--cache=refresh"))
+    refreshed = ann.ok("zg logs last")
+    for number in range(5, 9):
+        runs.expect(0, f"{line}{number}")
+    runs.expect(0, f"{line}1-10")
+    ann.ok("zg logs last.2", refreshed)
+
+
+def test_a_file_that_was_read_puts_the_variables_that_it_mentions_into_the_key(ann):
+    ann.write({"seed.sh": "echo $ZG_CHUNK", "share.sh": "echo $ZG_CHUNK/$ZG_CHUNK_COUNT"})
+    for values, expected in [("b", "1\n"), ("a,b", "1\n2\n")]:
+        ann.ok(f"zg run -k --cache --param x={values} -- sh seed.sh", expected)
+    for array, expected in [("1-2", "1/2\n2/2\n"), ("1-3", "1/3\n2/3\n3/3\n")]:
+        ann.ok(f"zg run -k --cache --array {array} -- sh share.sh", expected)
+
+    runs = Runs(ann)
+    for count, values in [(1, "b"), (1, "a,b")]:
+        runs.expect(count, f"zg run --cache --param x={values} --shell ': unread; {RANDOM}'")
 
 
 def test_numbers_are_in_the_key_of_a_row_only_if_they_are_used(ann):
     runs = Runs(ann)
-    for count, array in [(3, "1-3"), (0, "1-3"), (4, "1-4"), (1, "2-5")]:
+    for count, array in [(3, "1-3"), (0, "1-3"), (1, "1-4"), (1, "2-5")]:
         runs.expect(count, f"zg run --cache --array {array} --shell ': numbers; {RANDOM}'")
     for values, expected in [("b", "b 1\n"), ("a,b", "a 1\nb 2\n")]:
         ann.ok(f"zg run -k --cache --param x={values} --shell 'echo {{x}} $ZG_CHUNK'", expected)
@@ -262,3 +383,15 @@ def test_a_fetched_result_counts_when_another_command_reads_it(ann):
     for _ in range(3):
         runs.expect(1, f"zg run --cache --get . --shell 'echo x >> count; {RANDOM}'")
     ann.ok("wc -l < count", "4\n")
+
+
+def test_editing_the_script_of_the_last_stage_repeats_only_that_stage(ann):
+    ann.write({f"samples/{number}.txt": f"sample {number}\n" for number in range(5)})
+    ann.write({"first.sh": f'rev "$1" > reversed; {RANDOM}', "last.sh": f"cat all/*/*; {RANDOM}"})
+    runs = Runs(ann)
+
+    for first, last in [(5, 1), (0, 1)]:
+        ann.ok("zg submit --cache -J first --each-file 'samples/*' -- sh first.sh {file}")
+        runs.expect(last, "zg run --cache --input job:first:all -- sh last.sh")
+        runs.expect(first, "zg logs first")
+        ann.ok("echo >> last.sh")

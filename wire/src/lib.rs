@@ -42,6 +42,7 @@ pub mod page_session;
 pub mod query;
 pub mod quota;
 pub mod range_map;
+pub mod reads;
 pub mod record;
 mod refusal;
 pub mod resources;

@@ -48,6 +48,14 @@ impl Bundle {
         self.piece(self.offset, self.index_length)
     }
 
+    /// The offset of the first byte after the bundle.
+    pub fn end(&self) -> u64 {
+        let streams = self.stdout_length.saturating_add(self.stderr_length);
+        [self.index_length, streams, self.outputs_length]
+            .into_iter()
+            .fold(self.offset, u64::saturating_add)
+    }
+
     /// True if the index lists at least one output.
     pub fn has_outputs(&self) -> bool {
         self.index_length > INDEX_SIZE_MIN

@@ -178,7 +178,7 @@ fn a_cache_secrets_and_objects_keep_their_bytes() {
         cache: Some(JobCache {
             earlier: vec![JOB],
             is_chosen: true,
-            ignores_numbers: false,
+            ..JobCache::default()
         }),
         ..JobSpec::default()
     };

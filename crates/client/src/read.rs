@@ -90,7 +90,7 @@ impl Connection {
         self.read_piece(&mut list, address, into)
     }
 
-    pub(crate) fn read_bytes(&mut self, address: FileAddress) -> Result<Vec<u8>, ClientError> {
+    pub fn read_bytes(&mut self, address: FileAddress) -> Result<Vec<u8>, ClientError> {
         let mut bytes = Vec::new();
         self.read_to(address, &mut bytes)?;
         Ok(bytes)

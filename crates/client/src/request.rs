@@ -81,9 +81,12 @@ pub struct JobRequest {
     #[arg(skip)]
     pub places: Option<ProjectRequest>,
     /// With cache and a table: the program does not use $ZG_CHUNK, so a row's results are reused
-    /// even if its number has changed. zg sets it unless the command or the project has that word
+    /// even if its number has changed. zg sets it unless the command or an input has that word
     #[arg(skip)]
     pub ignores_chunk_numbers: bool,
+    /// With cache: the same for $ZG_CHUNK_COUNT, so that results are reused in a longer array
+    #[arg(skip)]
+    pub ignores_chunk_count: bool,
     /// A chunk that reads its standard input fails. zg sets it if it has input that it cannot pass on
     #[arg(skip)]
     pub withholds_stdin: bool,
@@ -195,11 +198,11 @@ pub struct JobRequest {
     #[arg(long, value_name = "NAME", help_heading = COMMAND)]
     #[serde(deserialize_with = "value::list")]
     pub secret: Vec<String>,
-    /// Reuse the results of earlier chunks that had the same command, variables and inputs
+    /// Reuse the results of chunks that had the same command and variables, and read the same files
     ///
-    /// They come from your last three jobs with --cache and the same name or command, or from JOB.
-    /// With --cache=refresh, all chunks run again. The worker's own programs and the network are
-    /// not compared. `zg job explain` says why chunks ran.
+    /// They come from your earlier jobs with --cache and the same name or command, or from JOB.
+    /// With --cache=refresh, all chunks run again. The network, the clock and the worker's own
+    /// files are not compared, unless the command names them. `zg explain` says why chunks ran.
     #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(help_heading = COMMAND)]
     pub cache: Option<CacheChoice>,

@@ -1,6 +1,6 @@
 //! The files that a job has got from its user's computer, read back from the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -9,6 +9,7 @@ use wire::job::{
     CHUNK_FILES_PATH, ChunkInput, ChunkValues, FilePlace, JobSpec, PlaceholderValues, as_path,
 };
 use wire::query::AskView;
+use wire::reads::BYTECODE_DIRECTORY;
 use wire::record::JobRecord;
 use wire::tree::{Entry, EntryState, EntryTime, Tree};
 use wire::view::{ViewAnswer, ViewNews};
@@ -22,12 +23,9 @@ pub type FileContents = BTreeMap<Vec<u8>, EntryContent>;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EntryContent {
     kind: EntryKind,
-    state: EntryState,
-    mode: u32,
+    is_executable: bool,
     /// Zero for a directory.
     length: u64,
-    /// Only for a file of a view.
-    modified: Option<EntryTime>,
     hash: Hash,
     target: Vec<u8>,
 }
@@ -98,7 +96,7 @@ impl SentFiles {
         Ok(inputs.map(|input| (path_of(input), input)).collect())
     }
 
-    /// The files of the chunk with this index, without their times.
+    /// The files of the chunk with this index.
     pub fn of_chunk(&self, index: u32) -> Result<FileContents, ClientError> {
         let mut contents = FileContents::new();
         for (path, _) in self.paths_of_chunk(index)? {
@@ -120,26 +118,47 @@ impl SentFiles {
             }
         }
 
-        for content in contents.values_mut() {
-            content.modified = None;
-        }
         Ok(contents)
     }
 
-    /// All entries of the view. Those in the working directory have relative paths.
-    pub fn of_view(&self) -> FileContents {
+    /// A real path of the view for people: relative if it is in the working directory.
+    pub fn shown(&self, path: &[u8]) -> Vec<u8> {
+        let view = self.spec.project.view.as_ref();
+        let directory = view.and_then(|view| view.directory());
+        match directory.and_then(|it| as_path(path).strip_prefix(it).ok()) {
+            Some(inner) if inner == Path::new("") => b".".to_vec(),
+            Some(inner) => inner.as_os_str().as_bytes().to_vec(),
+            None => path.to_vec(),
+        }
+    }
+
+    /// The entries of the view below a directory, by their `shown` paths and without bytecode.
+    pub fn below(&self, directory: &[u8]) -> FileContents {
         let mut contents = FileContents::new();
         for layer in self.view.layers() {
-            for (path, content) in contents_below(layer, 0, b"") {
-                let path = Path::new("/").join(as_path(&path));
-                let shown = path.strip_prefix(self.submit_dir()).unwrap_or(&path);
-                if content.state != EntryState::Passed {
-                    let shown = shown.as_os_str().as_bytes().to_vec();
-                    contents.entry(shown).or_insert(content);
+            let top = directory.strip_suffix(b"/").unwrap_or(directory);
+            let at = layer.find_path(top).into_iter();
+            for (inner, content) in at.flat_map(|at| contents_below(layer, at, b"")) {
+                if !as_path(&inner)
+                    .iter()
+                    .any(|name| name == BYTECODE_DIRECTORY)
+                {
+                    let path = self.shown(&[top, b"/", &inner].concat());
+                    contents.entry(path).or_insert(content);
                 }
             }
         }
         contents
+    }
+
+    /// The names in a directory of the view, as `shown` paths and without bytecode.
+    pub fn names_in(&self, directory: &[u8]) -> BTreeSet<Vec<u8>> {
+        let node = self.view.find(as_path(directory)).node();
+        let names = node.iter().flat_map(|node| self.view.children(node, 0));
+        names
+            .filter(|(_, name, _)| *name != BYTECODE_DIRECTORY.as_bytes())
+            .map(|(_, name, _)| self.shown(&[directory, b"/", name].concat()))
+            .collect()
     }
 
     /// The entries of a tree, which has the path `path`.
@@ -210,10 +229,8 @@ fn contents_below(tree: &Tree<Vec<u8>>, at: usize, path: &[u8]) -> FileContents 
         let is_file = entry.kind() == EntryKind::File;
         let content = EntryContent {
             kind: entry.kind(),
-            state: entry.state(),
-            mode: entry.mode(),
+            is_executable: entry.is_executable(),
             length: if is_file { entry.length() } else { 0 },
-            modified: (is_file && tree.is_layer()).then(|| entry.modified()),
             hash: entry.hash(),
             target: tree.target(entry).to_vec(),
         };

@@ -1,6 +1,6 @@
 //! The table of a job with all its stored factors, so that any row can be looked up.
 
-use wire::job::{FactorRows, JobSpec, JobTable, TableFactor, TableRow};
+use wire::job::{FactorRows, JobSpec, JobTable, TableFactor, TableRow, piece_of};
 use wire::record::JobRecord;
 use wire::tree::Tree;
 use wire::{ErrorCode, FileAddress};
@@ -17,14 +17,7 @@ pub struct LoadedTable {
 impl LoadedTable {
     /// The row of the chunk with this number. Empty if the job has no table.
     pub fn row(&self, number: u64) -> Result<TableRow, ClientError> {
-        let read = |position: usize, (offset, length): (u64, u64)| {
-            let piece = self.stored[position]
-                .get(offset as usize..)
-                .and_then(|rest| rest.get(..length as usize));
-            piece
-                .map(<[u8]>::to_vec)
-                .ok_or_else(|| "the stored table is too short".to_owned())
-        };
+        let read = |position: usize, piece| piece_of(&self.stored[position], piece);
         self.table.row(number, read).map_err(ClientError::Protocol)
     }
 

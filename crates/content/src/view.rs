@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
 use wire::EntryKind;
 use wire::job::as_path;
@@ -17,16 +18,16 @@ use wire::tree::{Entry, EntryState, Tree, TreeFile, TreeWriter};
 const LINKS_MAX: usize = 40;
 
 /// The layers of a view that are known so far.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct View<B = Vec<u8>> {
     layers: Vec<Layer<B>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Layer<B> {
     tree: Tree<B>,
     /// The position of each entry's directory.
-    parents: Vec<u32>,
+    parents: Arc<[u32]>,
 }
 
 /// An entry of one layer.
@@ -99,6 +100,7 @@ impl<B: AsRef<[u8]>> View<B> {
         for (position, entry) in tree.entries().iter().enumerate() {
             parents[tree.children(entry)].fill(position as u32);
         }
+        let parents = parents.into();
         self.layers.push(Layer { tree, parents });
     }
 
@@ -353,7 +355,7 @@ impl<B: AsRef<[u8]>> View<B> {
     }
 
     /// The stored file that has the bytes of an entry, and their offset in it.
-    fn place(&self, at: LayerEntry) -> Option<(TreeFile, u64)> {
+    pub fn place(&self, at: LayerEntry) -> Option<(TreeFile, u64)> {
         let (position, offset) = self.entry(at).place()?;
         Some((*self.tree(at).files().get(position as usize)?, offset))
     }

@@ -85,14 +85,14 @@ fn with_entry(file: &str, id: u32, name: &str, rest: &str) -> String {
 ///
 /// The effective ids change too, not only those for files: parts of `/proc` check the effective
 /// user.
-pub(crate) struct AsUser;
+pub struct AsUser(());
 
 impl AsUser {
     /// `None` = the user of the slot process, for whom nothing changes.
-    pub(crate) fn of(user: Option<&Credentials>) -> Result<Option<AsUser>, Errno> {
+    pub fn of(user: Option<&Credentials>) -> Result<Option<AsUser>, Errno> {
         let Some(user) = user else { return Ok(None) };
         // Create the guard first, so that an error below restores the ids.
-        let acting = AsUser;
+        let acting = AsUser(());
         user.assume(Uid::ROOT, Gid::ROOT)?;
         Ok(Some(acting))
     }

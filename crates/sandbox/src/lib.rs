@@ -55,7 +55,7 @@ mod streams;
 mod wall;
 
 pub use copier::CopyOrder;
-pub use credentials::Credentials;
+pub use credentials::{AsUser, Credentials};
 pub use credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME};
 pub use group::TASKS_MAX;
 pub use group::{Group, Groups, own_memory_limit};

@@ -17,7 +17,7 @@ use client::request::{Begin, Referents, StoredSource, Text};
 use client::{Connection, GraphDraft, JobRequest, LoadedTable, SentFiles, Staged, Submitted};
 use content::Source;
 use wire::job::CHUNK_FILES_PATH;
-use wire::view::{LAYERS_PATH, ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
+use wire::view::LAYERS_PATH;
 use wire::{FileAddress, limit};
 
 use crate::command::Program;
@@ -120,16 +120,17 @@ fn has_folder(request: &JobRequest) -> bool {
         .any(|source| source.path.is_empty() || source.path.starts_with(LAYERS_PATH))
 }
 
-/// True if the command or one of the job's own files mentions `$ZG_CHUNK`.
-fn uses_chunk_numbers(request: &JobRequest, plan: &mut ProjectPlan) -> bool {
-    let word = Text::from("ZG_CHUNK");
+/// True if the command or an input that all chunks share has this word. Workers look for it in the
+/// files of the view that a run has read.
+fn mentions(request: &JobRequest, plan: &mut ProjectPlan, word: &str) -> bool {
+    let word = Text::from(word);
     let mut words = request.command.iter().chain(&request.shell);
     let has_own_program = request.program.is_some() || request.program_file.is_some();
+    let mut trees = plan
+        .trees
+        .iter_mut()
+        .filter(|tree| tree.path != CHUNK_FILES_PATH && !tree.path.starts_with(LAYERS_PATH));
 
-    let mut trees = plan.trees.iter_mut().filter(|tree| {
-        let is_of_rows = [ROWS_LAYER_PATH, CHUNK_FILES_PATH].contains(&&tree.path[..]);
-        !is_of_rows && !tree.path.starts_with(SOFTWARE_LAYER_PATH)
-    });
     has_own_program
         || words.any(|argument| word.is_in(&argument.0))
         || trees.any(|tree| tree.set.mentions(&word.0))
@@ -218,7 +219,7 @@ impl<'a> DraftBuilder<'a> {
             stored: Vec::new(),
             built: self.take_built_software(&mut request)?,
             has_defaults,
-            // A run that asks is not reused.
+            // A file that is not stored cannot be compared with what an earlier run has read.
             is_attended: self.defaults == Defaults::AttendedView && !request.is_cached(),
             rules: UserRules::of_cluster(&cluster.dir)?,
             computer: computer_id(&cluster),
@@ -231,7 +232,10 @@ impl<'a> DraftBuilder<'a> {
 
         let mut plan = project::plan(&mut request, &rows, &options, &here, self.notes)?;
         if request.is_cached() && !is_final {
-            request.ignores_chunk_numbers = !uses_chunk_numbers(&request, &mut plan);
+            let sees_software = plan.project.view.is_some() && request.image.is_none();
+            request.ignores_chunk_numbers = !mentions(&request, &mut plan, "ZG_CHUNK");
+            request.ignores_chunk_count =
+                sees_software && !mentions(&request, &mut plan, "ZG_CHUNK_COUNT");
         }
         self.add_plan(&mut request, plan)?;
 

@@ -2,6 +2,7 @@
 
 mod chunks;
 mod demand;
+mod earlier_jobs;
 mod jobs;
 mod nodes;
 mod page;

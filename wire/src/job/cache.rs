@@ -1,28 +1,33 @@
 //! `--cache`: a chunk whose work was done before takes the earlier result.
 //!
-//! There is no global index. A job names a few earlier jobs, and each result of a cached job has
-//! the key of its work. See `doc/decisions/0023-reusing-results.md`.
+//! There is no global index. A job names some earlier jobs, and each result of a cached job has a
+//! key and a list of what it has read (`crate::reads`). See
+//! `doc/decisions/0023-reusing-results.md`.
 
 use super::JobSpec;
 use crate::{Hash, JobId};
 
 /// Maximum number of earlier jobs whose results a job may reuse.
-pub const EARLIER_JOBS_MAX: usize = 3;
+pub const EARLIER_JOBS_MAX: usize = 32;
 
 /// The settings of a job that reuses results, and whose results can be reused.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct JobCache {
-    /// Cached jobs of the same owner. If several have a key, the first one counts. They cannot be
-    /// deleted before this job has ended.
+    /// Cached jobs of the same owner, newest first. They cannot be deleted before this job has
+    /// ended.
     #[bilrost(tag(1), encoding(packed))]
     pub earlier: Vec<JobId>,
     /// True if the owner has chosen `earlier`, and false if they are the newest jobs with the same
     /// name or command.
     #[bilrost(2)]
     pub is_chosen: bool,
-    /// True if neither the command nor the project mentions `$ZG_CHUNK`.
+    /// True if neither the command nor an input mentions `$ZG_CHUNK`. The files of the view count
+    /// when they are read.
     #[bilrost(3)]
     pub ignores_numbers: bool,
+    /// The same for `$ZG_CHUNK_COUNT`.
+    #[bilrost(4)]
+    pub ignores_count: bool,
 }
 
 impl JobCache {
@@ -35,7 +40,7 @@ impl JobCache {
 /// The part of a result that only cached jobs have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct CacheMark {
-    /// Hash of the chunk's command, variables and inputs.
+    /// Hash of the chunk's command, variables and inputs, without its view.
     #[bilrost(1)]
     pub key: Hash,
     /// True if no program ran: the outputs are those of an earlier job's chunk with the same key.
@@ -48,6 +53,11 @@ impl JobSpec {
     /// are added.
     pub fn keys_chunk_numbers(&self) -> bool {
         self.table.is_empty() || !self.cache.as_ref().is_some_and(|it| it.ignores_numbers)
+    }
+
+    /// False if the size of the array is not in the keys, so that the array can grow.
+    pub fn keys_chunk_count(&self) -> bool {
+        self.keys_chunk_numbers() && !self.cache.as_ref().is_some_and(|it| it.ignores_count)
     }
 
     /// The jobs whose results this one needs until it has ended.

@@ -10,6 +10,8 @@
 //! a row:            its cells, each followed by a NUL byte
 //! ```
 
+use std::collections::BTreeMap;
+
 use super::SpecError;
 use crate::{ArraySpec, Reader, Writer, bytes_text};
 
@@ -136,12 +138,7 @@ impl JobTable {
         let mut row = TableRow::default();
         for (position, (factor, index)) in self.positions(number).enumerate() {
             let width = factor.columns.len();
-            let cells = match &factor.rows {
-                FactorRows::Empty => Vec::new(),
-                FactorRows::Listed { cells } => cells[index as usize * width..][..width].to_vec(),
-                FactorRows::Values { values } => vec![value_at(values, index)],
-                FactorRows::Stored(_) => stored_row(index, |piece| read(position, piece))?,
-            };
+            let cells = factor.cells(index, |piece| read(position, piece))?;
             if cells.len() != width {
                 return Err(format!(
                     "row {number} of the table has {} cells instead of {width}",
@@ -235,7 +232,84 @@ impl JobTable {
     }
 }
 
+/// The rows of a table that equal earlier ones.
+#[derive(Clone, Debug, Default)]
+pub struct RowRepeats {
+    /// How many equal rows come before, by factor and position. Ranges of values are not written
+    /// out, so their factors are not in here.
+    before: BTreeMap<(usize, u64), u64>,
+}
+
+impl RowRepeats {
+    /// `stored` returns the file of the stored factor at a position.
+    pub fn find<E: From<String>, B: AsRef<[u8]>>(
+        table: &JobTable,
+        mut stored: impl FnMut(usize) -> Result<B, E>,
+    ) -> Result<Self, E> {
+        let mut before = BTreeMap::new();
+        for (position, factor) in table.factors.iter().enumerate() {
+            let file = match factor.rows {
+                FactorRows::Empty | FactorRows::Values { .. } => continue,
+                FactorRows::Listed { .. } => None,
+                FactorRows::Stored(_) => Some(stored(position)?),
+            };
+            let file = file.as_ref().map_or(&[][..], AsRef::as_ref);
+
+            let mut seen = BTreeMap::<Vec<u8>, u64>::new();
+            for index in 0..factor.count() {
+                let cells = factor.cells(index, |piece| piece_of(file, piece))?;
+                let count = seen.entry(cells.join(&0)).or_default();
+                if *count > 0 {
+                    before.insert((position, index), *count);
+                }
+                *count += 1;
+            }
+        }
+        Ok(Self { before })
+    }
+
+    /// Each factor, with the number of its earlier rows that equal its part of row `number`.
+    pub fn of<'a>(
+        &'a self,
+        table: &'a JobTable,
+        number: u64,
+    ) -> impl Iterator<Item = (&'a TableFactor, u64)> {
+        let factors = table.positions(number).enumerate();
+        factors.map(|(position, (factor, index))| match &factor.rows {
+            FactorRows::Values { values } => (factor, equal_values_before(values, index)),
+            FactorRows::Empty | FactorRows::Listed { .. } | FactorRows::Stored(_) => {
+                let before = self.before.get(&(position, index));
+                (factor, before.copied().unwrap_or(0))
+            }
+        })
+    }
+}
+
+/// The piece `(offset, length)` of a stored factor.
+pub fn piece_of(file: &[u8], (offset, length): (u64, u64)) -> Result<Vec<u8>, String> {
+    let rest = file.get(offset as usize..);
+    let piece = rest.and_then(|rest| rest.get(..length as usize));
+    piece
+        .map(<[u8]>::to_vec)
+        .ok_or_else(|| "the stored table is too short".to_owned())
+}
+
 impl TableFactor {
+    /// The cells of the row at `index`. `read` returns a piece of the stored factor.
+    fn cells<E: From<String>>(
+        &self,
+        index: u64,
+        read: impl FnMut((u64, u64)) -> Result<Vec<u8>, E>,
+    ) -> Result<Vec<Vec<u8>>, E> {
+        let width = self.columns.len();
+        Ok(match &self.rows {
+            FactorRows::Empty => Vec::new(),
+            FactorRows::Listed { cells } => cells[index as usize * width..][..width].to_vec(),
+            FactorRows::Values { values } => vec![value_at(values, index)],
+            FactorRows::Stored(_) => stored_row(index, read)?,
+        })
+    }
+
     /// The input path of the stored factor at this position.
     pub fn input_path(position: usize) -> Vec<u8> {
         [super::TABLE_PATH, b"/", position.to_string().as_bytes()].concat()
@@ -271,7 +345,7 @@ fn count_of(value: &[u8]) -> u64 {
 }
 
 /// How often `values` have the cell at `index` before that position.
-pub fn equal_values_before(values: &[Vec<u8>], index: u64) -> u64 {
+fn equal_values_before(values: &[Vec<u8>], index: u64) -> u64 {
     let cell = value_at(values, index);
     let number = str::from_utf8(&cell)
         .ok()

@@ -8,6 +8,7 @@ mod ahead;
 mod asking;
 mod lookup;
 mod read;
+mod traced;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
@@ -29,6 +30,7 @@ use super::inodes::InodeTable;
 use super::input::Content;
 use super::kernel::Kernel;
 use super::policy::{FileFacts, IdleFiles, OpenCounts, OpenMode};
+use super::trace::Traces;
 use super::waiting::WaitingRequests;
 use crate::core::Disturbance;
 use crate::listing::{Listing, StoredReader};
@@ -76,6 +78,8 @@ pub enum Missed {
 /// replaced.
 pub(super) struct FileServer<K: Kernel> {
     inodes: RwLock<InodeTable>,
+    /// Never locked before `inodes`.
+    pub(super) traces: Mutex<Traces>,
     cache: Arc<dyn FileCache>,
     supplier: Supplier,
     /// Time limit of a read.
@@ -152,6 +156,7 @@ impl<K: Kernel> FileServer<K> {
     ) -> Self {
         Self {
             inodes: RwLock::new(inodes),
+            traces: Mutex::default(),
             cache,
             supplier,
             read_timeout,

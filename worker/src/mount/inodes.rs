@@ -54,6 +54,9 @@ const OWNER_SHIFT: u32 = 48;
 const BRANCH_SHIFT: u32 = 38;
 const BRANCHES: u64 = HOLLOW_BIT >> BRANCH_SHIFT;
 const BRANCH_BITS: u64 = (BRANCHES - 1) << BRANCH_SHIFT;
+/// Set in the aliases of `super::trace`, and in no number of this table.
+pub const ALIAS_BIT: u64 = 1 << (BRANCH_SHIFT - 1);
+
 /// Set in the numbers of the directories below `HOLLOW_NAME`.
 const HOLLOW_BIT: u64 = 1 << (OWNER_SHIFT - 1);
 
@@ -437,6 +440,11 @@ impl InodeTable {
         }
     }
 
+    /// The topmost directory of a job's inputs.
+    pub fn root_of(&self, job: JobId) -> Option<u64> {
+        Some(self.jobs.get(&job)?.inode)
+    }
+
     /// Returns the jobs that have this stored file as an input or within an input tree.
     pub fn jobs_with(&self, file: FileId) -> impl Iterator<Item = JobId> {
         self.jobs
@@ -764,7 +772,7 @@ impl InodeTable {
             Inode::Tree { count, .. } | Inode::Viewed { count, .. } => *count,
             Inode::Listing { listing, .. } => 1 + u64::from(listing.count()),
         };
-        assert!(self.next < 1 << BRANCH_SHIFT, "no inode numbers are left");
+        assert!(self.next < ALIAS_BIT, "no inode numbers are left");
         self.inodes.insert(inode, owner);
         inode
     }

@@ -29,6 +29,14 @@ pub(super) trait Kernel: Sized + 'static {
     fn read(reply: Self::ReadReply, bytes: &[u8]);
     fn fail_read(reply: Self::ReadReply, error: i32);
     /// Answers a lookup. `None` means that the name does not exist and never will.
-    fn found(reply: Self::LookupReply, attr: Option<&Attr>);
+    fn found(reply: Self::LookupReply, attr: Option<&Attr>, validity: Validity);
     fn fail_lookup(reply: Self::LookupReply, error: i32);
+}
+
+/// How long the kernel may cache a name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Validity {
+    Forever,
+    /// It has to ask again at the next use, which a trace must see.
+    Once,
 }

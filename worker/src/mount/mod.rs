@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
+use content::view::View;
 use node::channel::{self, Orders};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use sandbox::namespace::NamespaceFiles;
@@ -35,6 +36,7 @@ mod namespace;
 mod neighbours;
 mod policy;
 mod session;
+mod trace;
 mod view;
 mod waiting;
 
@@ -48,6 +50,7 @@ pub use keeper::{MountError, MountSettings};
 pub use namespace::{FUSE_DEVICE, mount_and_send};
 pub use policy::AWAITED_SIZE_MAX;
 use session::Fuser;
+pub use trace::{UsedPaths, ViewPlace};
 pub use view::{FetchedNews, MountedView, PATIENCE_MIN, ViewSource};
 
 /// Number of withdrawn jobs that may be queued for the keeper. If the queue is full, a job's name
@@ -164,6 +167,24 @@ impl Mount {
         Ok(inodes.environments_of(job))
     }
 
+    /// Records which paths of the view programs use through these inputs. No program may have used
+    /// them yet.
+    pub fn trace(&self, inputs: JobId, view: ViewPlace) -> Result<(), BaseWithdrawn> {
+        let root = self.server.inodes().root_of(inputs).ok_or(BaseWithdrawn)?;
+        lock(&self.server.traces).begin(inputs, root, view);
+        Ok(())
+    }
+
+    /// Ends a trace. Programs can no longer use its inputs.
+    pub fn take_trace(&self, inputs: JobId) -> Option<UsedPaths> {
+        lock(&self.server.traces).end(inputs)
+    }
+
+    /// The view of a job, with the answers so far.
+    pub fn view_of(&self, job: JobId) -> Option<View<TreeBytes>> {
+        self.server.inodes().view_of(job)
+    }
+
     /// What the programs of a user have read of an environment's layer since the worker started.
     pub fn reads(&self, owner: u32, layer: FileId) -> LayerReads {
         self.server.reads(owner, layer)
@@ -181,6 +202,7 @@ impl Mount {
 
     /// Removes a job from the mount. Returns immediately.
     pub fn withdraw(&self, job: JobId) {
+        self.take_trace(job);
         let files = self.server.inodes_mut().withdraw(job);
         // If the queue is full, the kernel keeps a stale name in its cache.
         if let Some((withdrawn, _)) = &*lock(&self.keeper) {

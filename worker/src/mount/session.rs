@@ -24,7 +24,7 @@ use wire::tree::{EntryKind, EntryTime};
 use super::files::{FileServer, ReadRequest};
 use super::inodes::{ENVIRONMENTS, JOBS, ROOT};
 use super::input::Attr;
-use super::kernel::Kernel;
+use super::kernel::{Kernel, Validity};
 use super::mount_table::MountKind;
 
 /// How long the kernel may cache names and attributes. Visible files never change, and removed
@@ -76,9 +76,10 @@ impl Kernel for Fuser {
         reply.error(Errno::from_i32(error));
     }
 
-    fn found(reply: ReplyEntry, attr: Option<&Attr>) {
+    fn found(reply: ReplyEntry, attr: Option<&Attr>, validity: Validity) {
         // The kernel caches an entry with inode 0 as absent.
-        reply.entry(&TTL, &file_attr(attr.unwrap_or(&ABSENT)), Generation(0));
+        let attr = file_attr(attr.unwrap_or(&ABSENT));
+        reply.entry(&ttl(validity), &attr, Generation(0));
     }
 
     fn fail_lookup(reply: ReplyEntry, error: i32) {
@@ -95,6 +96,13 @@ const ABSENT: Attr = Attr {
     modified: EntryTime { s: 0, ns: 0 },
     changed: None,
 };
+
+fn ttl(validity: Validity) -> Duration {
+    match validity {
+        Validity::Forever => TTL,
+        Validity::Once => Duration::ZERO,
+    }
+}
 
 fn file_attr(attr: &Attr) -> FileAttr {
     let time = content::entry_time(attr.modified);
@@ -213,8 +221,13 @@ impl Filesystem for FuseHandler {
     }
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        match self.server.inodes().attr(inode.0) {
-            Some(attr) => reply.attr(&TTL, &file_attr(&attr)),
+        let shown = self.server.inode_of(inode.0);
+        match self.server.inodes().attr(shown) {
+            Some(attr) if shown == inode.0 => reply.attr(&TTL, &file_attr(&attr)),
+            Some(attr) => {
+                let inode = inode.0;
+                reply.attr(&TTL, &file_attr(&Attr { inode, ..attr }));
+            }
             None => reply.error(Errno::ENOENT),
         }
     }
@@ -297,17 +310,18 @@ impl Filesystem for FuseHandler {
         let inode = self.directory(inode);
         let server = self.server.clone();
         let answer = move |listed: Result<(), i32>| {
-            let mut add = |next, name: &[u8], attr: &Attr| {
+            let mut add = |next, name: &[u8], attr: &Attr, _| {
                 let (inode, name) = (INodeNo(attr.inode), OsStr::from_bytes(name));
                 reply.add(inode, next, file_type(attr.kind), name)
             };
-            match listed.map(|()| server.inodes().entries(inode.0, offset, &mut add)) {
+            match listed.map(|()| server.entries(inode.0, offset, &mut add)) {
                 Ok(true) => reply.ok(),
                 Ok(false) => reply.error(Errno::ENOENT),
                 Err(error) => reply.error(Errno::from_i32(error)),
             }
         };
-        self.server.when_listed(inode.0, request.pid(), answer);
+        let directory = self.server.inode_of(inode.0);
+        self.server.when_listed(directory, request.pid(), answer);
     }
 
     fn readdirplus(
@@ -321,17 +335,19 @@ impl Filesystem for FuseHandler {
         let inode = self.directory(inode);
         let server = self.server.clone();
         let answer = move |listed: Result<(), i32>| {
-            let mut add = |next, name: &[u8], attr: &Attr| {
+            let mut add = |next, name: &[u8], attr: &Attr, validity| {
                 let (inode, name) = (INodeNo(attr.inode), OsStr::from_bytes(name));
-                reply.add(inode, next, name, &TTL, &file_attr(attr), Generation(0))
+                let attr = file_attr(attr);
+                reply.add(inode, next, name, &ttl(validity), &attr, Generation(0))
             };
-            match listed.map(|()| server.inodes().entries(inode.0, offset, &mut add)) {
+            match listed.map(|()| server.entries(inode.0, offset, &mut add)) {
                 Ok(true) => reply.ok(),
                 Ok(false) => reply.error(Errno::ENOENT),
                 Err(error) => reply.error(Errno::from_i32(error)),
             }
         };
-        self.server.when_listed(inode.0, request.pid(), answer);
+        let directory = self.server.inode_of(inode.0);
+        self.server.when_listed(directory, request.pid(), answer);
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {

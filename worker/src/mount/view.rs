@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
@@ -81,7 +80,6 @@ pub struct MountedView {
     pub(super) source: Box<dyn ViewSource>,
     pub(super) waiting: Mutex<WaitingUses>,
     pub(super) has_new: Condvar,
-    has_asked: AtomicBool,
     hidden: Mutex<BTreeSet<PathBuf>>,
     /// When the current run of each slot process was started.
     starts: Mutex<BTreeMap<u32, Instant>>,
@@ -102,21 +100,10 @@ impl MountedView {
             source,
             waiting: Mutex::default(),
             has_new: Condvar::new(),
-            has_asked: AtomicBool::new(false),
             hidden: Mutex::default(),
             starts: Mutex::default(),
             mounted_at: Clock::new().now(),
         }
-    }
-
-    /// True once a program on this worker has used more than the job's own layers have. The kernel
-    /// caches answers, so any later run may use them too.
-    pub fn has_asked(&self) -> bool {
-        self.has_asked.load(Ordering::SeqCst)
-    }
-
-    pub(super) fn note_asked(&self) {
-        self.has_asked.store(true, Ordering::SeqCst);
     }
 
     /// Some of the hidden paths that the job's programs on this worker have looked for.

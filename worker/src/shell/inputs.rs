@@ -14,10 +14,13 @@ mod layout;
 mod machine;
 mod masters;
 mod mounting;
+mod named_paths;
 mod old_path;
 mod previous;
 mod read_hints;
+pub(super) mod reads;
 mod results;
+pub(super) mod reuse;
 mod secrets;
 pub(super) mod stage;
 mod unconfined;
@@ -33,8 +36,10 @@ use node::channel::{self, Inbox, Outbox};
 use wire::record::InputCounts;
 use wire::{Duration, Instant, JobId, NodeId};
 
+use self::reads::ViewTrace;
 use super::directory::Directory;
 use super::order_queue::OrderQueue;
+use super::runs::chunk_run::ChunkRun;
 use super::runs::error::NoRuntime;
 use super::runs::images::Images;
 use super::runs::runtime::ContainerRuntime;
@@ -211,6 +216,15 @@ impl InputState {
         if let Some(mount) = &self.mount {
             mount.fail_reads_of_ending(ending);
         }
+    }
+
+    /// What a cached run that has ended has used of its view. `None` if that is not mounted.
+    pub(super) fn take_trace(&self, run: &ChunkRun) -> Option<ViewTrace> {
+        let mount = self.mount.as_ref()?;
+        Some(ViewTrace {
+            used: mount.take_trace(run.inputs)?,
+            view: mount.view_of(run.job.id)?,
+        })
     }
 
     /// Frees some disk space. Returns false if the cache has nothing more to give up.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use node::channel::{self, Inbox};
 use wire::WallTime;
 
-use super::inputs::cache::Cache;
+use super::inputs::InputState;
 use super::order_queue::OrderQueue;
 use super::{REPORTS_MAX, Shell, ShellError, Startup};
 use crate::core::{Action, Event, LeftRun};
@@ -43,7 +43,7 @@ impl OutputState {
     /// left.
     pub(super) fn start(
         startup: &Startup<'_>,
-        cache: Arc<Cache>,
+        inputs: &InputState,
         now: WallTime,
     ) -> io::Result<(Self, Vec<LeftRun>)> {
         let Startup {
@@ -65,7 +65,8 @@ impl OutputState {
             storage.clone(),
             config.output_size_max,
             disk,
-            cache,
+            inputs.cache.clone(),
+            inputs.supplier.clone(),
             uploaded_tx,
         )?;
 

@@ -4,7 +4,7 @@ pub(super) mod chunk_run;
 pub(super) mod container;
 mod copies;
 pub(super) mod current_run;
-mod environment;
+pub(super) mod environment;
 pub(super) mod error;
 pub(super) mod gpus;
 pub(super) mod images;

@@ -138,8 +138,8 @@ impl Shell {
         )
         .map_err(slots_failed)?;
         let streams = StreamState::new(&startup);
-        let (outputs, left) = OutputState::start(&startup, inputs.cache.clone(), clock.wall())
-            .map_err(cannot_start_threads)?;
+        let (outputs, left) =
+            OutputState::start(&startup, &inputs, clock.wall()).map_err(cannot_start_threads)?;
 
         let now = clock.now();
         settings.left = left;

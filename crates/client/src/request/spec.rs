@@ -36,6 +36,7 @@ impl JobRequest {
             submit_dir,
             places,
             ignores_chunk_numbers,
+            ignores_chunk_count,
             withholds_stdin,
             array: _,
             jobs: _,
@@ -115,6 +116,7 @@ impl JobRequest {
                 .map_or(Ok(None), |choice| choice.to_cache(name.as_ref(), referents))?
                 .map(|cache| JobCache {
                     ignores_numbers: ignores_chunk_numbers,
+                    ignores_count: ignores_chunk_count,
                     ..cache
                 }),
             name: name.unwrap_or_default().0,
@@ -337,6 +339,7 @@ impl JobRequest {
             no_input: false,
             env_all: false,
             ignores_chunk_numbers: cache.as_ref().is_some_and(|it| it.ignores_numbers),
+            ignores_chunk_count: cache.as_ref().is_some_and(|it| it.ignores_count),
             withholds_stdin: client_stdin != ClientStdin::Unused,
             places: unless(project, Project::default()).map(ProjectRequest::from),
             uses,

@@ -3,9 +3,6 @@
 //! This is the only place that reads a word such as `36`, `last` or `train` as a job, for every
 //! verb and every client.
 
-use std::cmp::Reverse;
-
-use wire::job::EARLIER_JOBS_MAX;
 use wire::query::{FindJob, ListCachedJobs, Page};
 use wire::record::JobRecord;
 use wire::{ErrorCode, JobId, bytes_text};
@@ -14,6 +11,7 @@ use super::super::Core;
 use super::super::event::ErrorReply;
 use super::super::state::access::{may_see, owns};
 use super::super::state::{AcceptedJob, Caller, JobGraph, JobSettings};
+use super::earlier_jobs::{self, CachedJob};
 
 /// Shortest prefix of a uuid that selects a job.
 const PREFIX_DIGITS_MIN: usize = 4;
@@ -150,34 +148,15 @@ impl Core {
             };
             let has_name = !list.name.is_empty() && job.settings.name == list.name;
             let has_command = job.settings.command == command;
-            let Some(cache) = job
-                .settings
-                .cache
-                .as_ref()
-                .filter(|_| has_name || has_command)
-            else {
-                continue;
-            };
-
-            if job.counts().finished > 0 {
-                found.push((Reverse((has_name, has_command)), job));
-            }
-            // Its owner has declared the older results stale, also those that it has failed to
-            // replace.
-            if cache.is_refresh() {
-                break;
+            if job.settings.cache.is_some() && (has_name || has_command) {
+                found.push(CachedJob::of(job, (has_name, has_command)));
             }
         }
 
-        found.sort_by_key(|(likeness, _)| *likeness);
-        found.truncate(EARLIER_JOBS_MAX);
-        // A later run may have refreshed a result, so the newest job counts first.
-        found.sort_by_key(|(_, job)| Reverse(job.number));
-
+        let chosen = earlier_jobs::choose(&found).into_iter();
         Page {
-            items: found
-                .into_iter()
-                .map(|(_, job)| self.job_record(job))
+            items: chosen
+                .map(|job| self.job_record(&self.state.jobs[&job]))
                 .collect(),
             next: None,
         }

@@ -36,7 +36,6 @@ impl<K: Kernel> FileServer<K> {
         then: Continuation,
     ) {
         let MissingEntry { view, path, .. } = missing;
-        view.note_asked();
         let waiting_use = WaitingUse {
             inode,
             path,

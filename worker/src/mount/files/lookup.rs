@@ -12,7 +12,7 @@ use crate::listing::PAGE_CHUNKS;
 use crate::lock;
 use crate::mount::inodes::Lookup;
 use crate::mount::input::{Content, InputTree, TreeBytes};
-use crate::mount::kernel::Kernel;
+use crate::mount::kernel::{Kernel, Validity};
 use crate::supply::Supplied;
 
 impl<K: Kernel> FileServer<K> {
@@ -23,16 +23,17 @@ impl<K: Kernel> FileServer<K> {
         name: &[u8],
         reply: K::LookupReply,
     ) {
-        let looked = self.inodes().lookup(parent, name);
+        let directory = self.inode_of(parent);
+        let looked = self.inodes().lookup(directory, name);
         match looked {
-            Lookup::Found(attr) => K::found(reply, Some(&attr)),
-            Lookup::Absent => K::found(reply, None),
+            Lookup::Found(attr) => self.answer_lookup(reader, parent, name, Some(attr), reply),
+            Lookup::Absent => self.answer_lookup(reader, parent, name, None, reply),
             Lookup::Missing => K::fail_lookup(reply, libc::ENOENT),
             Lookup::ById(file) => self.lookup_by_id(file, reader, reply),
             Lookup::Unlisted => {
                 let server = self.clone();
                 let name = name.to_vec();
-                self.when_listed(parent, reader, move |listed| match listed {
+                self.when_listed(directory, reader, move |listed| match listed {
                     Ok(()) => server.lookup(reader, parent, &name, reply),
                     Err(error) => K::fail_lookup(reply, error),
                 });
@@ -108,7 +109,7 @@ impl<K: Kernel> FileServer<K> {
                 let attr = server
                     .inodes_mut()
                     .add_by_id(Content::whole(file, None, answer.length));
-                K::found(reply, Some(&attr));
+                K::found(reply, Some(&attr), Validity::Forever);
             }
             Err(FetchError::FileUnknown(_)) => K::fail_lookup(reply, libc::ENOENT),
             Err(why) => {

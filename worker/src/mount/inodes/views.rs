@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use content::view::{Found, LayerEntry, NodeContent, View, ViewNode};
+use wire::JobId;
 use wire::job::as_path;
 use wire::tree::{EntryKind, EntryState};
 
@@ -110,6 +111,28 @@ impl InodeTable {
 
         self.jobs.insert(view.job, job);
         self.views.insert(view.job, inodes);
+    }
+
+    /// The view of a job, with the answers so far.
+    pub fn view_of(&self, job: JobId) -> Option<View<TreeBytes>> {
+        Some(self.views.get(&job)?.view.clone())
+    }
+
+    /// True for a directory of a view, or one that leads to other inputs.
+    pub fn is_view_directory(&self, inode: u64) -> bool {
+        match self.find(split(inode).1) {
+            Some(Target::Directory { .. }) => true,
+            Some(Target::Viewed(inodes, at)) => {
+                inodes.view.entry(at).kind() == EntryKind::Directory
+            }
+            _ => false,
+        }
+    }
+
+    /// True for a directory whose entries are in the quiet mount.
+    pub fn is_hollow(&self, inode: u64) -> bool {
+        let (bits, inode) = split(inode);
+        matches!(self.find(inode), Some(Target::Viewed(view, at)) if view.is_hollow(bits, at))
     }
 
     /// `None` unless the inode is an entry of a view that cannot be opened or listed now.

@@ -1,48 +1,32 @@
-//! The keys of `--cache`: a hash of everything that a chunk's program gets from its job.
+//! The keys of `--cache`: a hash of everything that a chunk's program gets from its job, except for
+//! its view. Of that, only what it reads counts (`reads.rs`).
 //!
 //! A key has contents, never times or the ids of trees and stored files, so equal work has the same
-//! key in any job. Each part has a name and a length, so that different parts never give the same
-//! bytes.
+//! key in any job and on any kind of worker. Each part has a name and a length, so that different
+//! parts never give the same bytes.
 
 use std::collections::BTreeMap;
-use std::io::Read;
 
 use content::{Hasher, Wanted};
-use wire::job::{
-    FactorRows, JobCache, JobSpec, JobTable, MountKind, Project, TableFactor, equal_values_before,
-};
-use wire::result::Bundle;
+use wire::job::{JobSpec, MountKind, Project};
 use wire::stream::ClientStdin;
-use wire::tree::{EntryState, Tree};
+use wire::tree::Tree;
 use wire::variables::is_ours;
-use wire::view::{JobView, ViewOrigin};
-use wire::{ChunkRange, ChunkState, EntryKind, Hash, JobId, Record};
+use wire::view::{Copying, JobView, ViewOrigin};
+use wire::{ChunkRange, EntryKind, Hash, Record};
 
-use super::layout::{InputLayout, stored_input};
+use super::layout::stored_input;
 use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
 use crate::listing::{Listing, PAGE_CHUNKS};
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::supply::InputError;
 
-/// What a worker finds out once for all chunks of a cached job.
-#[derive(Debug)]
-pub(crate) struct JobKeys {
-    /// Hash of the parts that all chunks share.
-    shared: Hash,
-    /// For each row of a listed or stored factor that equals earlier ones: how many. By factor and
-    /// position.
-    repeats: BTreeMap<(usize, u64), u64>,
-    /// The outputs of the finished chunks of the earlier jobs; `None` = the chunk has written
-    /// nothing.
-    pub(super) earlier: BTreeMap<Hash, Option<Bundle>>,
-}
-
 #[derive(Default)]
-struct KeyHasher(Hasher);
+pub(super) struct KeyHasher(Hasher);
 
 impl KeyHasher {
-    fn add(&mut self, name: &str, parts: &[&[u8]]) {
+    pub(super) fn add(&mut self, name: &str, parts: &[&[u8]]) {
         self.0.update(&(parts.len() as u64).to_le_bytes());
         for part in [name.as_bytes()].iter().chain(parts) {
             self.0.update(&(part.len() as u64).to_le_bytes());
@@ -50,10 +34,16 @@ impl KeyHasher {
         }
     }
 
-    fn add_entry(&mut self, path: &[u8], kind: EntryKind, mode: u32, content: &[u8]) {
+    pub(super) fn finish(self) -> Hash {
+        self.0.finish()
+    }
+
+    /// Of a mode, only "executable" counts.
+    pub(super) fn add_entry(&mut self, path: &[u8], kind: EntryKind, mode: u32, content: &[u8]) {
+        let is_executable = kind == EntryKind::File && mode & 0o100 != 0;
         self.add(
             "input",
-            &[path, &[kind as u8], &mode.to_le_bytes(), content],
+            &[path, &[kind as u8, is_executable.into()], content],
         );
     }
 
@@ -74,17 +64,6 @@ impl KeyHasher {
                 entry.mode(),
                 &[&entry.hash().0, tree.target(entry)].concat(),
             );
-            // Programs such as `make` compare the times of a view's files.
-            if tree.is_layer() && entry.kind() == EntryKind::File {
-                let time = entry.modified();
-                self.add("time", &[&time.s.to_le_bytes(), &time.ns.to_le_bytes()]);
-            }
-            // A run that uses more of a file than its size asks, and then loses its key.
-            if entry.state() != EntryState::Present {
-                let is_file = entry.kind() == EntryKind::File;
-                let length = if is_file { entry.length() } else { 0 };
-                self.add("state", &[&[entry.state() as u8], &length.to_le_bytes()]);
-            }
             open.extend(
                 tree.children(entry)
                     .rev()
@@ -95,29 +74,12 @@ impl KeyHasher {
 }
 
 impl Stager {
-    /// `layout` has the inputs that all chunks share.
-    pub(super) fn job_keys(
+    /// Hashes the parts that all chunks of a job share, among them the inputs `files`.
+    pub(super) fn shared_key(
         &self,
         job: &JobDetails,
-        cache: &JobCache,
-        layout: &InputLayout,
-    ) -> Result<JobKeys, InputError> {
-        let shared = self.shared_key(job, layout)?;
-
-        let mut earlier = BTreeMap::new();
-        for id in cache.earlier.iter().rev() {
-            self.read_keys(*id, &mut earlier)
-                .map_err(|error| error.about("the keys of an earlier job"))?;
-        }
-        Ok(JobKeys {
-            shared,
-            repeats: self.repeated_rows(job)?,
-            earlier,
-        })
-    }
-
-    /// Hashes the parts that all chunks of a job share.
-    fn shared_key(&self, job: &JobDetails, layout: &InputLayout) -> Result<Hash, InputError> {
+        files: &[InputFile],
+    ) -> Result<Hash, InputError> {
         let JobSpec {
             command,
             inputs,
@@ -126,6 +88,8 @@ impl Stager {
             ..
         } = &job.spec;
         let mut key = KeyHasher::default();
+        // The results of 0.1.0 have no records of their reads.
+        key.add("with reads", &[]);
         key.add(
             "flags",
             &[&[command.is_noop, host.no_sandbox, host.host_tmp].map(u8::from)],
@@ -144,15 +108,16 @@ impl Stager {
             key.add("secret", &[name.as_bytes()]);
         }
 
-        // The files of single chunks count by themselves.
-        let mounts = project
-            .mounts
-            .iter()
-            .filter(|mount| mount.kind != MountKind::ChunkFiles)
-            .cloned()
-            .collect();
+        // The files of single chunks count by themselves, and so do those of the view.
+        let mut mounts = project.mounts.clone();
+        mounts.retain(|mount| match mount.kind {
+            MountKind::ChunkFiles => false,
+            MountKind::Software => project.view.is_none(),
+            MountKind::Prefix | MountKind::Folder => true,
+        });
         let view = project.view.clone().map(|view| JobView {
             origin: ViewOrigin::default(),
+            copying: Copying::default(),
             ..view
         });
         key.add(
@@ -182,21 +147,21 @@ impl Stager {
                 );
             }
         }
-        self.add_inputs(&mut key, layout)?;
-        Ok(key.0.finish())
+        self.add_inputs(&mut key, files)?;
+        Ok(key.finish())
     }
 
-    /// The key of a run that has its row. `layout` has the inputs that only its chunk gets.
+    /// The key of a run that has its row. `files` are the inputs that only its chunk gets.
     pub(super) fn chunk_key(
         &self,
         run: &ChunkRun,
-        keys: &JobKeys,
-        layout: Option<&InputLayout>,
+        shared: Hash,
+        files: &[InputFile],
     ) -> Result<Hash, InputError> {
         let spec = &run.job.spec;
         let values = run.values();
         let mut key = KeyHasher::default();
-        key.add("job", &[&keys.shared.0]);
+        key.add("job", &[&shared.0]);
         for argument in spec.command.arguments_with(&values) {
             key.add("argument", &[&argument]);
         }
@@ -216,22 +181,15 @@ impl Stager {
         }
 
         if spec.keys_chunk_numbers() {
-            key.add(
-                "chunk",
-                &[
-                    &run.chunk_number().to_le_bytes(),
-                    &run.job.chunk_count.to_le_bytes(),
-                ],
-            );
+            key.add("chunk", &[&run.chunk_number().to_le_bytes()]);
+        }
+        if spec.keys_chunk_count() {
+            key.add("count", &[&run.job.chunk_count.to_le_bytes()]);
         }
 
         // The order of the columns does not matter.
         let mut cells = BTreeMap::new();
-        for (position, (factor, index)) in spec.table.positions(run.chunk_number()).enumerate() {
-            let before = match &factor.rows {
-                FactorRows::Values { values } => equal_values_before(values, index),
-                _ => keys.repeats.get(&(position, index)).copied().unwrap_or(0),
-            };
+        for (factor, before) in run.staged.repeats.of(&spec.table, run.chunk_number()) {
             cells.extend(factor.columns.iter().map(|column| (column, before)));
         }
         for (column, before) in cells {
@@ -245,17 +203,12 @@ impl Stager {
             );
         }
 
-        layout.map_or(Ok(()), |layout| self.add_inputs(&mut key, layout))?;
-        Ok(key.0.finish())
+        self.add_inputs(&mut key, files)?;
+        Ok(key.finish())
     }
 
-    fn add_inputs(&self, key: &mut KeyHasher, layout: &InputLayout) -> Result<(), InputError> {
-        for layer in layout.view.iter().flat_map(|view| view.kind.trees()) {
-            key.add("layer", &[]);
-            key.add_tree(b"", layer.tree());
-        }
-
-        let mut inputs: Vec<&InputFile> = layout.files.iter().collect();
+    fn add_inputs(&self, key: &mut KeyHasher, files: &[InputFile]) -> Result<(), InputError> {
+        let mut inputs: Vec<&InputFile> = files.iter().collect();
         inputs.sort_by_key(|input| &input.path);
         inputs.into_iter().try_for_each(|input| {
             self.add_input(key, input)
@@ -275,12 +228,6 @@ impl Stager {
         }
 
         key.add("tree", &[&input.path]);
-        for file in &input.sparse_files {
-            key.add(
-                "sparse",
-                &[&file.length.to_le_bytes(), &file.mode.to_le_bytes()],
-            );
-        }
 
         let decode = |bytes| Tree::decode(bytes).map_err(|error| error.to_string());
         let bytes = self.read_tree(input)?;
@@ -327,75 +274,5 @@ impl Stager {
             )?),
         }
         Ok(hasher.finish())
-    }
-
-    /// Adds the keys of a job's finished chunks, in the place of those that are known.
-    fn read_keys(
-        &self,
-        id: JobId,
-        keys: &mut BTreeMap<Hash, Option<Bundle>>,
-    ) -> Result<(), InputError> {
-        let job = self.masters()?.job(id)?;
-        // The answer does not say which files are lost, and a result in one of them would never be
-        // made again.
-        if job.files_lost > 0 {
-            return Ok(());
-        }
-        self.for_each_record(id, |record| {
-            let result = record
-                .result
-                .filter(|_| record.state == ChunkState::Finished);
-            keys.extend(result.and_then(|result| Some((result.cache?.key, result.bundle))));
-        })
-    }
-
-    fn repeated_rows(&self, job: &JobDetails) -> Result<BTreeMap<(usize, u64), u64>, InputError> {
-        let mut repeats = BTreeMap::new();
-        for (position, factor) in job.spec.table.factors.iter().enumerate() {
-            let mut stored = Vec::new();
-            match factor.rows {
-                FactorRows::Empty | FactorRows::Values { .. } => continue,
-                FactorRows::Listed { .. } => {}
-                FactorRows::Stored(_) => {
-                    let at = job
-                        .spec
-                        .input_at(&TableFactor::input_path(position))
-                        .expect("the spec was checked");
-                    self.context.cache.need_for(self.job, job.inputs[at]);
-                    self.open_whole(job.inputs[at], None)?
-                        .read_to_end(&mut stored)?;
-                }
-            }
-
-            let read = |_, (offset, length): (u64, u64)| {
-                let piece = stored
-                    .get(offset as usize..)
-                    .and_then(|rest| rest.get(..length as usize));
-                piece
-                    .map(<[u8]>::to_vec)
-                    .ok_or_else(|| "the stored table is too short".to_owned())
-            };
-
-            let alone = JobTable {
-                factors: vec![factor.clone()],
-            };
-            let mut seen = BTreeMap::<Hash, u64>::new();
-            for index in 0..factor.count() {
-                let cells: Vec<Vec<u8>> = alone
-                    .row(index + 1, read)?
-                    .0
-                    .into_iter()
-                    .map(|(_, cell)| cell)
-                    .collect();
-                let count = seen
-                    .entry(content::hash_bytes(&cells.join(&0)))
-                    .or_default();
-                if *count > 0 {
-                    repeats.insert((position, index), *count);
-                }
-                *count += 1;
-            }
-        }
-        Ok(repeats)
     }
 }

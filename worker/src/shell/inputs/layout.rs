@@ -1,12 +1,13 @@
 //! Decides which inputs a job and each of its chunks get, and at which paths.
 
 use std::collections::BTreeMap;
+use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 
 use content::SEALED_AT;
 use wire::job::{
-    CHUNK_FILES_PATH, FilePlace, Input, MountKind, ROOT_PATH, TABLE_PATH, TableFactor, TableRow,
-    as_path, check_path,
+    CHUNK_FILES_PATH, FilePlace, Input, MountKind, ROOT_PATH, RowRepeats, TABLE_PATH, TableFactor,
+    TableRow, as_path, check_path,
 };
 use wire::limit::BLOCK_SIZE;
 use wire::tree::{Entry, EntryKind, EntryTime, Tree};
@@ -135,6 +136,11 @@ impl Stager {
         }
 
         files.extend(self.result_files(job, None)?);
+
+        if let Some(cache) = &job.spec.cache {
+            staged.cached = Some(self.cached_job(job, cache, &files)?);
+            staged.repeats = self.row_repeats(job)?;
+        }
         let Some(spec) = &job.spec.project.view else {
             return Ok((InputLayout::new(job, files, isolation), staged));
         };
@@ -163,16 +169,26 @@ impl Stager {
         tree.map_err(|error| error.about(input.address))
     }
 
-    /// The inputs that only this run's chunk has.
+    /// The inputs that only this run's chunk has, at the places that they have without a view. They
+    /// are the same on all kinds of workers.
+    pub(super) fn chunk_inputs(&self, run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
+        let mut files = self.result_files(&run.job, Some(run.chunk))?;
+        files.extend(match &run.staged.view {
+            Some(view) => view.moved_row_inputs(run)?,
+            None => row_inputs(run)?,
+        });
+        Ok(files)
+    }
+
+    /// Puts the `chunk_inputs` at their places on this worker.
     pub(super) fn chunk_layout(
         &self,
         run: &ChunkRun,
+        mut files: Vec<InputFile>,
         isolation: Isolation,
     ) -> Result<InputLayout, InputError> {
-        let mut files = self.result_files(&run.job, Some(run.chunk))?;
-        match &run.staged.view {
-            Some(view) => view.add_row_inputs(run, isolation, &mut files)?,
-            None => files.extend(row_inputs(run)?),
+        if let Some(view) = &run.staged.view {
+            view.add_row_inputs(run, isolation, &mut files)?;
         }
 
         let mut layout = InputLayout::new(&run.job, files, isolation);
@@ -212,6 +228,19 @@ impl Stager {
             }
         }
         factors
+    }
+
+    fn row_repeats(&self, job: &JobDetails) -> Result<RowRepeats, InputError> {
+        RowRepeats::find(&job.spec.table, |position| self.whole_factor(job, position))
+    }
+
+    fn whole_factor(&self, job: &JobDetails, position: usize) -> Result<Vec<u8>, InputError> {
+        let factor = factor_input(job, position).expect("the spec was checked");
+        self.context.cache.need_for(job.id, factor.address.file);
+
+        let mut bytes = Vec::new();
+        self.open_wanted(factor.wanted())?.read_to_end(&mut bytes)?;
+        Ok(bytes)
     }
 
     fn read_factor(

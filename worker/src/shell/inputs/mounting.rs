@@ -78,16 +78,6 @@ impl Shell {
             let Some(current) = &self.runs.slots.at(*slot).current else {
                 continue;
             };
-            if current
-                .run
-                .staged
-                .mounted_view()
-                .is_some_and(|view| view.has_asked())
-            {
-                missed.push(Event::Unkeyed {
-                    run: current.run.id,
-                });
-            }
 
             has_inputs |= current.mount.is_some();
             if current.mount.is_some() && current.mount != mount.current() {

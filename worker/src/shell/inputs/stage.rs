@@ -19,7 +19,7 @@ use node::remove::remove_tree;
 use rustix::process::geteuid;
 use sandbox::SharedInputs;
 use wire::array_results::ArrayResults;
-use wire::job::{CacheMark, JobTable, TableRow, as_path};
+use wire::job::{JobTable, RowRepeats, TableRow, as_path, piece_of};
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::tree::{EntryTime, SIZE_MAX, Tree, TreeFile};
 use wire::view::Copying;
@@ -27,16 +27,16 @@ use wire::{Duration, FileAddress, FileId, Hash, JobId};
 
 use super::cache::Cache;
 use super::copied_view::{CopiedView, SparseFile};
-use super::keys::JobKeys;
 use super::layout::InputLayout;
 use super::machine::{self, Unfit};
 use super::masters::MasterQueries;
 use super::read_hints::ReadHints;
+use super::reuse::CachedJob;
 use super::secrets::RecentSecrets;
 use super::view::StagedView;
 use super::volumes;
 use super::written::WrittenSoftware;
-use crate::core::{Disturbance, JobDetails, KeyedRun};
+use crate::core::{Disturbance, JobDetails};
 use crate::listing::Listing;
 use crate::mount::{
     AWAITED_SIZE_MAX, Content, InputKind, InputTree, Mount, MountedView, PublishedInput, TreeBytes,
@@ -110,7 +110,9 @@ pub(crate) struct StagedJob {
     /// The modification time of inputs that have none of their own.
     pub(crate) modified: EntryTime,
     /// Set if the job is cached.
-    pub(super) keys: Option<JobKeys>,
+    pub(super) cached: Option<CachedJob>,
+    /// Empty unless the job is cached.
+    pub(super) repeats: RowRepeats,
     /// Why this machine cannot run the job's software.
     pub(crate) unfit: Option<Unfit>,
 }
@@ -126,14 +128,8 @@ impl StagedJob {
 
     /// Returns the row of a chunk, unless that has to be fetched.
     pub(crate) fn row(&self, table: &JobTable, number: u64) -> Option<TableRow> {
-        let read = |position, (offset, length): (u64, u64)| {
-            let rest = self
-                .factors
-                .get(&position)
-                .and_then(|it| it.get(offset as usize..));
-            let piece = rest.and_then(|rest| rest.get(..length as usize));
-            piece.map(<[u8]>::to_vec).ok_or_else(String::new)
-        };
+        let read =
+            |position, piece| piece_of(self.factors.get(&position).ok_or_else(String::new)?, piece);
         table.row(number, read).ok()
     }
 
@@ -317,12 +313,6 @@ impl Stager {
         self.context.supplier.retry_damaged();
         let (mut layout, mut staged) = self.job_layout(job, isolation)?;
         staged.factors = self.small_factors(job);
-        staged.keys = job
-            .spec
-            .cache
-            .as_ref()
-            .map(|cache| self.job_keys(job, cache, &layout))
-            .transpose()?;
 
         if !isolation.is_confined()
             && let Some(why) = self.unconfine(&job.spec.project, &mut layout)?
@@ -358,27 +348,18 @@ impl Stager {
     fn prepare(&mut self, mut run: ChunkRun, isolation: Isolation) -> Result<ChunkRun, InputError> {
         self.job = run.inputs;
         run.row = self.row(&run).map_err(|error| error.about("the table"))?;
-        let layout = isolation
-            .has_inputs_for_each(&run)
-            .then(|| self.chunk_layout(&run, isolation))
-            .transpose()?;
+        let files = self.chunk_inputs(&run)?;
 
-        if let Some(keys) = &run.staged.keys {
-            let key = self.chunk_key(&run, keys, layout.as_ref())?;
-            let earlier = keys.earlier.get(&key);
-            run.keyed = Some(KeyedRun {
-                mark: CacheMark {
-                    key,
-                    is_reused: earlier.is_some(),
-                },
-                bundle: earlier.copied().flatten(),
-            });
-            if earlier.is_some() {
+        let staged = run.staged.clone();
+        if let Some(cached) = &staged.cached {
+            self.look_for_result(&mut run, cached, &files, isolation)?;
+            if run.miss.is_none() {
                 return Ok(run);
             }
         }
 
-        if let Some(mut layout) = layout {
+        if isolation.has_inputs_for_each(&run) {
+            let mut layout = self.chunk_layout(&run, files, isolation)?;
             if !isolation.is_confined()
                 && let Some(why) = self.unconfine(&run.job.spec.project, &mut layout)?
             {
@@ -391,6 +372,7 @@ impl Stager {
             let shown = self.show(&run.job, layout, &run.staged, isolation, base)?;
             run.shared_inputs.extend(shown.shared_inputs);
             run.own_environments = Some(shown.environments);
+            self.trace(&run, isolation)?;
         }
         if let Some(service) = &run.job.additions.service {
             volumes::provide(&self.context.directory, run.job.id, service)?;
@@ -414,6 +396,19 @@ impl Stager {
                 .map_err(|error| error.about("the secrets"))?;
         }
         Ok(run)
+    }
+
+    /// Has the mount record which paths of the view a cached run uses.
+    fn trace(&self, run: &ChunkRun, isolation: Isolation) -> Result<(), InputError> {
+        let view = run.staged.view.as_ref().filter(|_| run.miss.is_some());
+        let place = view.and_then(|view| view.place_in_mount(isolation));
+
+        match self.context.mount.as_ref().zip(place) {
+            Some((mount, place)) => mount
+                .trace(run.inputs, place)
+                .map_err(InputError::temporary),
+            None => Ok(()),
+        }
     }
 
     /// Makes inputs available under the id `self.job`, on top of those of `base`.

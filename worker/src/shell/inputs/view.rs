@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use content::view::{CopyChoice, Found, LayerEntry, NodeContent, View, ViewNode};
-use wire::job::{MountKind, ROOT_PATH, WORK_DIRECTORY, as_path, check_path};
+use wire::job::{ChunkInput, MountKind, ROOT_PATH, WORK_DIRECTORY, as_path, check_path};
 use wire::query::AskView;
 use wire::view::{ALL_FILES, Copying, JobView};
 use wire::{EntryKind, FileAddress, FileId};
@@ -20,7 +20,7 @@ use super::stage::{InputFile, Stager, StagingContext};
 use crate::core::{Disturbance, JobDetails};
 use crate::mount::{
     AWAITED_SIZE_MAX, FetchedNews, InputKind, InputTree, LayerRole, MountedView, PATIENCE_MIN,
-    PublishedInput, TreeBytes, ViewSource,
+    PublishedInput, TreeBytes, ViewPlace, ViewSource,
 };
 use crate::shell::directory::{VIEW_PLACE, WORK_PLACE, place_of};
 use crate::shell::runs::chunk_run::ChunkRun;
@@ -217,20 +217,33 @@ impl StagedView {
         self.view.resolve(path, &aliases)
     }
 
-    /// The input that shows the view. `None` if it is copied.
-    pub(super) fn published(&self, isolation: Isolation) -> Option<PublishedInput> {
+    pub(super) fn is_of_environment(&self, at: LayerEntry) -> bool {
+        let layer = self.layers.get(at.layer);
+        layer.is_some_and(|layer| layer.is_environment())
+    }
+
+    /// Where the mount shows the view. `None` if it is copied.
+    pub(super) fn place_in_mount(&self, isolation: Isolation) -> Option<ViewPlace> {
         let (place, path) = match isolation.view? {
-            ViewMode::Whole => (as_path(VIEW_PLACE).to_owned(), Path::new("/")),
-            ViewMode::Folder => (as_path(WORK_PLACE).to_owned(), self.spec.folder()?),
+            ViewMode::Whole => (VIEW_PLACE, Path::new("/")),
+            ViewMode::Folder => (WORK_PLACE, self.spec.folder()?),
             ViewMode::Copied => return None,
         };
+        Some(ViewPlace {
+            place: as_path(place).to_owned(),
+            path: path.to_owned(),
+        })
+    }
 
+    /// The input that shows the view. `None` if it is copied.
+    pub(super) fn published(&self, isolation: Isolation) -> Option<PublishedInput> {
+        let ViewPlace { place, path } = self.place_in_mount(isolation)?;
         Some(PublishedInput {
             path: place.into_os_string().into_encoded_bytes(),
             kind: InputKind::View {
                 view: self.mounted.clone()?,
                 layers: self.layers.clone(),
-                path: path.to_owned(),
+                path,
             },
         })
     }
@@ -342,25 +355,29 @@ impl StagedView {
         missing.map_or(Ok(InputFile::of_tree(tree, place)), Err)
     }
 
-    /// Adds the files of a run's row to its other `inputs`, and moves all to their places.
+    /// The files of a run's row that get other paths than their own.
+    pub(super) fn moved_row_inputs(&self, run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
+        let mut inputs = Vec::new();
+        for (path, wanted) in row_paths(run) {
+            if let Some(to) = &wanted.to {
+                let to = run.values().argument(to);
+                check_path(&to).map_err(InputError::lasting)?;
+                inputs.push(self.input_at(&path, place_of(&to))?);
+            }
+        }
+        Ok(inputs)
+    }
+
+    /// Adds the files of a run's row that a copy of the view lacks to its other `inputs`, and moves
+    /// all to their places.
     pub(super) fn add_row_inputs(
         &self,
         run: &ChunkRun,
         isolation: Isolation,
         inputs: &mut Vec<InputFile>,
     ) -> Result<(), InputError> {
-        let spec = &run.job.spec;
-        let submit_dir = as_path(spec.command.submit_dir.as_deref().unwrap_or(b"/"));
-
         let mut at_own_paths = Vec::new();
-        for wanted in &spec.project.chunk_inputs {
-            let path = submit_dir.join(as_path(&run.values().argument(&wanted.path)));
-            if let Some(to) = &wanted.to {
-                let to = run.values().argument(to);
-                check_path(&to).map_err(InputError::lasting)?;
-                inputs.push(self.input_at(&path, place_of(&to))?);
-            }
-
+        for (path, wanted) in row_paths(run) {
             // The job's other files are hard links then, which `gzip` refuses.
             if self.copied.is_some() {
                 let place = input_path(&self.spec, &self.resolve(&path));
@@ -395,6 +412,16 @@ impl StagedView {
         }
         places
     }
+}
+
+/// The absolute path of each file of a run's row, as it was typed.
+fn row_paths(run: &ChunkRun) -> impl Iterator<Item = (PathBuf, &ChunkInput)> {
+    let spec = &run.job.spec;
+    let submit_dir = as_path(spec.command.submit_dir.as_deref().unwrap_or(b"/"));
+    spec.project.chunk_inputs.iter().map(|wanted| {
+        let path = run.values().argument(&wanted.path);
+        (submit_dir.join(as_path(&path)), wanted)
+    })
 }
 
 fn unsent(path: &Path) -> InputError {

@@ -194,6 +194,12 @@ impl Shell {
             Some(Err(why)) => outputs.failure = Some(format!("cannot collect the outputs: {why}")),
         }
 
+        // The packer has compared the outputs with the inputs, so its lookups count too.
+        if current.run.miss.is_some() && current.take == Some(Take::Everything) {
+            outputs.is_reusable = true;
+            outputs.trace = self.inputs.take_trace(&current.run);
+        }
+
         let is_kept = !outputs.is_empty();
         if is_kept {
             self.outputs.keep(outputs);

@@ -15,6 +15,7 @@ use sandbox::{PackManifest, PackedFile};
 use wire::result::{Bundle, OutputEntry, OutputIndex};
 use wire::{FileId, Hash};
 
+use crate::shell::inputs::reads::ViewTrace;
 use crate::shell::runs::chunk_run::ChunkRun;
 
 /// Bytes of standard output and error that are kept if storage has no room for more.
@@ -113,6 +114,10 @@ pub(crate) struct RunOutputs {
     pub(crate) failure: Option<String>,
     /// True if the program is still running. Its streams are then read from its slot.
     pub(crate) is_live: bool,
+    /// True if a record of its reads is stored with the bundle, so that it can be reused.
+    pub(crate) is_reusable: bool,
+    /// What such a run has used of its view, if that was mounted.
+    pub(crate) trace: Option<ViewTrace>,
 }
 
 /// The parts of a bundle, with their lengths.
@@ -143,6 +148,8 @@ impl RunOutputs {
             pack: None,
             failure: None,
             is_live: false,
+            is_reusable: false,
+            trace: None,
         }
     }
 
@@ -150,7 +157,7 @@ impl RunOutputs {
     pub(crate) fn is_empty(&self) -> bool {
         let has_streams =
             self.stdout.length() > 0 || self.stderr.length() > 0 || self.note.is_some();
-        !has_streams && self.pack.is_none() && self.failure.is_none()
+        !has_streams && self.pack.is_none() && self.failure.is_none() && !self.is_reusable
     }
 
     /// Bytes held in memory.

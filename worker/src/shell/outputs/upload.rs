@@ -22,14 +22,18 @@ use content::{HolderAddress, LocalIdentity, Outline, PutError, Source};
 use node::Clock;
 use node::channel::{self, Outbox, RecvTimeoutError};
 use node::disk::free_bytes;
+use wire::reads::{Read, ReadRecord};
 use wire::record::StoredFile;
 use wire::result::Bundle;
 use wire::{Duration, ErrorCode, FileClass, FileId, Hash, Instant, JobId};
 
 use super::outbox::{PackedOutputs, RunOutputs};
 use crate::core::Parcel;
+use crate::listing::StoredReader;
 use crate::shell::inputs::cache::Cache;
+use crate::shell::inputs::reads::record_of;
 use crate::shell::storage::{Connections, StorageList};
+use crate::supply::Supplier;
 
 /// Runs that may be queued for the uploader. The shell keeps the rest.
 const ORDERS_MAX: usize = 1024;
@@ -88,6 +92,7 @@ pub(crate) struct Uploader {
     output_size_max: u64,
     disk: OutboxDisk,
     cache: Arc<Cache>,
+    supplier: Supplier,
     clock: Clock,
     /// Storage nodes that made no progress, by endpoint, with the time of the failure.
     slow: BTreeMap<String, Instant>,
@@ -127,6 +132,7 @@ impl Uploader {
         output_size_max: u64,
         disk: OutboxDisk,
         cache: Arc<Cache>,
+        supplier: Supplier,
         done: Outbox<Uploaded>,
     ) -> io::Result<channel::Orders<Arc<RunOutputs>>> {
         let (orders, waiting) = channel::to_helper::<Arc<RunOutputs>>(ORDERS_MAX);
@@ -144,6 +150,7 @@ impl Uploader {
                     output_size_max,
                     disk,
                     cache,
+                    supplier,
                     clock,
                     slow,
                     postponed,
@@ -236,7 +243,7 @@ impl Uploader {
             let mut file = ResultFile::default();
             let mut taken = 0;
             while taken < rest.len() && file.length < FILE_SIZE_MIN {
-                file.add(&rest[taken], self.output_size_max);
+                self.add(&mut file, &rest[taken]);
                 taken += 1;
             }
             let (together, after) = rest.split_at(taken);
@@ -246,12 +253,27 @@ impl Uploader {
         Ok(())
     }
 
+    fn add(&self, file: &mut ResultFile, outputs: &RunOutputs) {
+        let stored = StoredReader {
+            supplier: &self.supplier,
+            cache: &*self.cache,
+            timeout: PUT_TIMEOUT,
+        };
+        let record = outputs
+            .is_reusable
+            .then(|| record_of(&outputs.run, outputs.trace.as_ref(), &stored));
+
+        file.is_save |= outputs.is_live;
+        let packed = outputs.bundle(self.output_size_max);
+        file.add(outputs.run.id, packed, record.flatten());
+    }
+
     /// Uploads the outputs that a running program has written so far. If that fails, the next save
     /// includes them.
     fn save(&mut self, outputs: &RunOutputs) -> Result<(), WorkerStopping> {
         let run = outputs.run.id;
         let mut file = ResultFile::default();
-        file.add(outputs, self.output_size_max);
+        self.add(&mut file, outputs);
         let uploaded = self.upload_file(file);
         let uploaded = uploaded.unwrap_or_else(|error| {
             tracing::warn!(run, %error, "cannot save the outputs of a running program");
@@ -287,7 +309,7 @@ impl Uploader {
     fn store_one(&mut self, outputs: Arc<RunOutputs>, tries: u32) -> Result<(), WorkerStopping> {
         let run = outputs.run.id;
         let mut file = ResultFile::default();
-        file.add(&outputs, self.output_size_max);
+        self.add(&mut file, &outputs);
         let uploaded = match self.upload_file(file) {
             Ok(uploaded) => uploaded,
             Err(error) if is_full(&error) => {
@@ -314,7 +336,7 @@ impl Uploader {
     /// Uploads the streams of a run whose complete outputs could not be stored.
     fn upload_rest(&mut self, run: u64, rest: PackedOutputs) -> Uploaded {
         let mut file = ResultFile::default();
-        file.add_packed(run, rest);
+        file.add(run, rest, None);
         self.upload_file(file).unwrap_or_else(|error| {
             tracing::error!(run, %error, "cannot upload standard output and error either");
             Uploaded {
@@ -334,6 +356,7 @@ impl Uploader {
             mut parcels,
             length,
             is_save,
+            ..
         } = file;
         if length == 0 {
             return Ok(Uploaded {
@@ -471,20 +494,18 @@ struct ResultFile {
     length: u64,
     /// True if it has the outputs of a program that is still running.
     is_save: bool,
+    /// The reads of its first record, with the offset and length of that. The others share them.
+    first_reads: Option<(Vec<Read>, (u64, u64))>,
 }
 
 impl ResultFile {
-    fn add(&mut self, outputs: &RunOutputs, output_size_max: u64) {
-        self.is_save |= outputs.is_live;
-        self.add_packed(outputs.run.id, outputs.bundle(output_size_max));
-    }
-
-    fn add_packed(&mut self, run: u64, packed: PackedOutputs) {
+    fn add(&mut self, run: u64, packed: PackedOutputs, record: Option<ReadRecord>) {
         let length = packed.length();
-        let bundle = (length > 0).then_some(Bundle {
+        let bundle = (length > 0 || record.is_some()).then_some(Bundle {
             offset: self.length,
             ..packed.bundle
         });
+
         self.parts.extend(packed.parts);
         self.length += length;
         self.parcels.push(Parcel {
@@ -492,5 +513,21 @@ impl ResultFile {
             bundle,
             is_refused: packed.is_refused,
         });
+
+        if let Some(record) = record {
+            self.add_record(record);
+        }
+    }
+
+    fn add_record(&mut self, mut record: ReadRecord) {
+        if let Some((reads, place)) = &self.first_reads {
+            record.share_with(reads, *place);
+        }
+
+        let (bytes, offset) = record.encode();
+        let place = (self.length + offset, bytes.len() as u64 - offset);
+        self.first_reads.get_or_insert((record.reads, place));
+        self.length += bytes.len() as u64;
+        self.parts.push(content::SourcePart::Bytes(bytes));
     }
 }

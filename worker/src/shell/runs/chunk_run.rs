@@ -20,6 +20,7 @@ use crate::core::{JobDetails, KeyedRun};
 use crate::mount::HOLLOW_NAME;
 use crate::mount::mount_table::MountKind;
 use crate::shell::directory::Directory;
+use crate::shell::inputs::reuse::CacheMiss;
 use crate::shell::inputs::stage::StagedJob;
 
 /// One run of a chunk on this worker.
@@ -57,6 +58,8 @@ pub(crate) struct ChunkRun {
     pub(crate) shared_inputs: Vec<SharedInputs>,
     /// Set if its job is cached.
     pub(crate) keyed: Option<KeyedRun>,
+    /// Set if its job is cached, and no earlier result fits.
+    pub(crate) miss: Option<Arc<CacheMiss>>,
     /// Set if its job has secrets.
     pub(crate) proof: Option<AssignmentProof>,
     /// Empty once its program has started.
@@ -87,6 +90,7 @@ impl ChunkRun {
             own_copy_size: 0,
             shared_inputs: Vec::new(),
             keyed: None,
+            miss: None,
             proof: None,
             secrets: SecretValues::new(),
         }

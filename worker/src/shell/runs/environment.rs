@@ -20,11 +20,9 @@ use crate::shell::directory::Directory;
 
 /// Variables that programs inherit from the worker, each with a default in case the worker's
 /// environment lacks it.
-const INHERITED: &[(&str, &str)] = &[
-    ("PATH", "/usr/local/bin:/usr/bin:/bin"),
-    ("HOME", "/"),
-    ("LANG", "C.UTF-8"),
-];
+const INHERITED: &[(&str, &str)] = &[("PATH", SEARCH_PATH), ("HOME", "/"), ("LANG", "C.UTF-8")];
+const SEARCH_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
+
 const RESTARTS: &[u8] = b"%{RESTARTS}";
 
 /// Variables with the name of the user.
@@ -248,6 +246,11 @@ impl Environment {
             *search = [directory, b":", search].concat();
         }
     }
+}
+
+/// The `PATH` of a program whose job sets none.
+pub(crate) fn default_search_path() -> Vec<u8> {
+    std::env::var_os("PATH").map_or_else(|| SEARCH_PATH.into(), OsStringExt::into_vec)
 }
 
 fn path_bytes(path: &Path) -> Vec<u8> {

@@ -73,7 +73,10 @@ impl Isolation {
 
         let mut results = run.job.spec.inputs.results.iter();
         let mut inputs = project.chunk_inputs.iter();
-        results.any(|result| result.is_same_chunk)
+        // Only a directory of its own in the mount tells what a run reads.
+        let is_mounted = matches!(self.view, Some(ViewMode::Whole | ViewMode::Folder));
+        is_mounted && run.job.spec.cache.is_some()
+            || results.any(|result| result.is_same_chunk)
             || inputs.any(|it| it.to.is_some() || !has_all_rows)
     }
 

@@ -101,7 +101,7 @@ impl AcceptedJob {
             cache: spec.cache.map(|cache| JobCache {
                 earlier: Vec::new(),
                 is_chosen: cache.is_refresh(),
-                ignores_numbers: false,
+                ..JobCache::default()
             }),
             ..JobSpec::of_command([self.settings.command.clone()])
         };

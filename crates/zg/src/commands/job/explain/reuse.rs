@@ -1,7 +1,7 @@
 //! Says how many chunks of a cached job were reused, and why the others ran.
 //!
-//! A key does not say what it was made of, so the reasons come from comparing the definitions of
-//! two jobs.
+//! A result names the read that had changed. A key does not say what it was made of, so the other
+//! reasons come from comparing the definitions of two jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,17 +11,28 @@ use client::selected::find_chunk;
 use client::{ClientError, Connection, JobDraft, SentFiles, first_difference};
 use serde_json::{Value, json};
 use submit::resume;
-use wire::job::{CHUNK_FILES_PATH, Input, ROOT_PATH, STDIN_PATH, TABLE_PATH, TableRow};
+use wire::job::{
+    CHUNK_FILES_PATH, Input, JobSpec, ROOT_PATH, STDIN_PATH, TABLE_PATH, TableRow, as_path,
+};
+use wire::reads::{Access, Read, ReadRecord};
 use wire::record::JobRecord;
+use wire::result::ChunkResult;
 use wire::stream::ClientStdin;
+use wire::view::ViewRoot;
 use wire::{ChunkState, FileId};
+
+/// Number of chunks whose records are read. The others count like the last of them.
+const RECORDS_MAX: usize = 200;
 
 /// Why a chunk ran.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum RunReason {
     /// Each chunk may have another file or part that has changed.
     Changed,
-    NewRow,
+    New,
+    Gone,
+    /// What had to be compared was not sent, or is too large.
+    Unknown,
     Other(String),
 }
 
@@ -50,7 +61,7 @@ impl Reuse {
                 chunk
                     .result
                     .filter(|result| !result.is_reused())
-                    .map(|_| chunk.chunk),
+                    .map(|result| (chunk.chunk, result)),
             );
             None::<()>
         })?;
@@ -75,9 +86,16 @@ impl Reuse {
             (false, _) => "their keys were new; the earlier job has been deleted since",
         };
 
-        for chunk in chunks {
+        let mut misses = MissReader::default();
+        for (chunk, result) in chunks {
             let (reason, changed) = match &comparison {
-                Some(comparison) => comparison.reason(chunk)?,
+                Some(comparison) if let Some(new) = comparison.new_row(chunk)? => {
+                    (RunReason::New, Some(new))
+                }
+                Some(comparison) => match misses.reason(connection, comparison, &result)? {
+                    Some(found) => found,
+                    None => comparison.reason(chunk)?,
+                },
                 None => (RunReason::Other(without.into()), None),
             };
             let group = reuse.ran.entry(reason).or_default();
@@ -95,12 +113,12 @@ impl Reuse {
             } else {
                 String::new()
             };
+            let verb = if more.is_empty() { "is" } else { "are" };
             let text = match reason {
                 RunReason::Changed => format!("{first}{more} changed"),
-                RunReason::NewRow => format!(
-                    "{first}{more} {} new",
-                    if more.is_empty() { "is" } else { "are" }
-                ),
+                RunReason::New => format!("{first}{more} {verb} new"),
+                RunReason::Gone => format!("{first}{more} {verb} gone"),
+                RunReason::Unknown => format!("{first}{more} could not be compared"),
                 RunReason::Other(text) => text.clone(),
             };
             (*count, text)
@@ -134,6 +152,44 @@ fn unless_gone<T>(found: Result<T, ClientError>) -> Result<Option<T>, Failure> {
     match found {
         Err(error) if error.affects_all() => Err(error.into()),
         found => Ok(found.ok()),
+    }
+}
+
+/// A reason, and what it is about.
+type NamedReason = (RunReason, Option<String>);
+
+/// Finds out from the records of results which read had changed.
+#[derive(Default)]
+struct MissReader {
+    count: usize,
+    last: Option<NamedReason>,
+    known: BTreeMap<Read, NamedReason>,
+}
+
+impl MissReader {
+    /// `None` if no earlier result had the key of this one.
+    fn reason(
+        &mut self,
+        connection: &mut Connection,
+        comparison: &JobComparison,
+        result: &ChunkResult,
+    ) -> Result<Option<NamedReason>, Failure> {
+        let Some(bundle) = result.bundle.filter(|_| result.cache.is_some()) else {
+            return Ok(None);
+        };
+        self.count += 1;
+        if self.count > RECORDS_MAX {
+            return Ok(self.last.clone());
+        }
+
+        let record = ReadRecord::load(&bundle, |address| connection.read_bytes(address));
+        self.last = unless_gone(record)?.and_then(|it| it.miss).map(|read| {
+            let known = self.known.entry(read);
+            known
+                .or_insert_with_key(|read| comparison.describe(read))
+                .clone()
+        });
+        Ok(self.last.clone())
     }
 }
 
@@ -186,10 +242,6 @@ impl JobComparison {
             None => changed_input(connection, &before, &draft)?,
             found => found,
         };
-        let shared = shared.or_else(|| {
-            let (before, now) = files.as_ref()?;
-            first_difference(&before.of_view(), &now.of_view()).map(printable)
-        });
         Ok(Self {
             number: earlier.number,
             draft,
@@ -200,20 +252,68 @@ impl JobComparison {
         })
     }
 
-    /// Why the chunk with this index ran, and what is new or has changed.
-    fn reason(&self, chunk: u32) -> Result<(RunReason, Option<String>), Failure> {
+    /// The name of the chunk with this index, if the earlier job did not have it.
+    fn new_row(&self, chunk: u32) -> Result<Option<String>, Failure> {
         let number = self.draft.spec.array.number(chunk);
         let row = self.table.row(number)?;
-        let name = if row.0.is_empty() {
+        if self.counterparts.contains_key(&identity(&row, number)) {
+            return Ok(None);
+        }
+
+        Ok(Some(if row.0.is_empty() {
             format!("chunk {number}")
         } else {
             printable(&row.name())
-        };
+        }))
+    }
 
-        let Some((earlier, state)) = self.counterparts.get(&identity(&row, number)) else {
-            return Ok((RunReason::NewRow, Some(name)));
+    /// Names the file behind a read that has changed.
+    fn describe(&self, read: &Read) -> NamedReason {
+        let path = &read.path[..];
+        let Some((before, now)) = &self.files else {
+            return (RunReason::Changed, Some(printable(path)));
         };
-        if let Some(changed) = self.shared.clone().or(self.changed_file(*earlier, chunk)?) {
+        let shown = printable(&now.shown(path));
+        let exists_in = |files: &SentFiles| files.view.find(as_path(path)).node().is_some();
+
+        let (reason, name) = match read.access {
+            _ if read.found.is_none() => (RunReason::Unknown, shown),
+            Access::Entry | Access::Attributes => match (exists_in(before), exists_in(now)) {
+                (false, true) => (RunReason::New, shown),
+                (true, false) => (RunReason::Gone, shown),
+                (true, true) | (false, false) => (RunReason::Changed, shown),
+            },
+            Access::Listing => {
+                let names = [before.names_in(path), now.names_in(path)];
+                match names[0].symmetric_difference(&names[1]).next() {
+                    Some(name) if names[1].contains(name) => (RunReason::New, printable(name)),
+                    Some(name) => (RunReason::Gone, printable(name)),
+                    None => (RunReason::Changed, format!("the names in {shown}")),
+                }
+            }
+            Access::Tree => {
+                let contents = [before.below(path), now.below(path)];
+                let first = first_difference(&contents[0], &contents[1]);
+                (RunReason::Changed, first.map_or(shown, printable))
+            }
+            Access::Machine => (
+                RunReason::Changed,
+                format!("the worker's {}", printable(path)),
+            ),
+            Access::ChunkNumber => (RunReason::Changed, format!("$ZG_CHUNK for {shown}")),
+            Access::ChunkCount => (RunReason::Changed, format!("$ZG_CHUNK_COUNT for {shown}")),
+        };
+        (reason, Some(name))
+    }
+
+    /// Why a chunk that the earlier job had too has another key, by its index.
+    fn reason(&self, chunk: u32) -> Result<NamedReason, Failure> {
+        let number = self.draft.spec.array.number(chunk);
+        let row = self.table.row(number)?;
+        let name = printable(&row.name());
+        let (earlier, state) = &self.counterparts[&identity(&row, number)];
+
+        if let Some(changed) = self.changed_file(*earlier, chunk)?.or(self.shared.clone()) {
             return Ok((RunReason::Changed, Some(changed)));
         }
 
@@ -258,7 +358,7 @@ impl JobComparison {
 fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
     let before = &earlier.spec;
     let now = &new.spec;
-    let has_count = before.keys_chunk_numbers() && before.array.count() != now.array.count();
+    let has_count = before.keys_chunk_count() && before.array.count() != now.array.count();
     let parts = [
         (
             before.command.arguments != now.command.arguments || earlier.program != new.program,
@@ -274,12 +374,17 @@ fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
         ),
         (before.outputs.patterns != now.outputs.patterns, "--output"),
         (
-            before.project.folder != now.project.folder,
+            before.command.submit_dir != now.command.submit_dir && now.project.view.is_some()
+                || before.project.folder != now.project.folder,
             "the path of the folder",
         ),
         (
             before.project.program != now.project.program,
             "the path of the program",
+        ),
+        (
+            places(before) != places(now),
+            "the directories around the project",
         ),
         (before.host != now.host, "the sandbox"),
         (
@@ -295,6 +400,10 @@ fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
         .find(|(has_changed, _)| *has_changed)
         .map(|(_, name)| name.to_owned());
     part.or_else(|| resume::changed_variables(earlier, new).into_iter().next())
+}
+
+fn places(spec: &JobSpec) -> Option<&[ViewRoot]> {
+    Some(&spec.project.view.as_ref()?.roots)
 }
 
 /// The first path among the shared inputs whose content or mode differs.

@@ -1,0 +1,167 @@
+//! What a cached run has read. A later chunk with the same key takes its result if all of that is
+//! unchanged. See `doc/decisions/0023-reusing-results.md`.
+//!
+//! ```text
+//! in the stored file of a result:  the bundle | length of the record u32 | a `ReadRecord`
+//! ```
+
+use std::collections::BTreeSet;
+
+use crate::result::Bundle;
+use crate::{DecodeError, FileAddress, Hash, Record};
+
+/// Maximum size of a record, in bytes. A run that has read more is not reused.
+pub const RECORD_SIZE_MAX: usize = 64 << 20;
+
+/// Python's directory of bytecode, which any local run may create. It does not count in a listing:
+/// it has only what Python would compile from the sources, and those count.
+pub const BYTECODE_DIRECTORY: &str = "__pycache__";
+
+const LENGTH_SIZE: u64 = 4;
+
+/// How a run has used a path.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Enumeration)]
+pub enum Access {
+    /// It has looked the path up in the view, and may have read the file.
+    Entry = 0,
+    /// It has looked up a file that was never sent, so it has seen only its size and time.
+    Attributes = 1,
+    /// It has listed a directory of the view.
+    Listing = 2,
+    /// It may have read anything below a directory of the view.
+    Tree = 3,
+    /// Its command names this path of the worker's machine.
+    Machine = 4,
+    /// It may have read `$ZG_CHUNK`. The path is that of a file which has this word.
+    ChunkNumber = 5,
+    /// The same for `$ZG_CHUNK_COUNT`.
+    ChunkCount = 6,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
+pub struct Read {
+    #[bilrost(1)]
+    pub access: Access,
+    /// Absolute, and without links.
+    #[bilrost(tag(2), encoding(plainbytes))]
+    pub path: Vec<u8>,
+    /// Hash of what was found. `None` = unknown, which equals nothing.
+    #[bilrost(3)]
+    pub found: Option<Hash>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct ReadRecord {
+    /// The key of the run.
+    #[bilrost(1)]
+    pub key: Hash,
+    /// Sorted.
+    #[bilrost(2)]
+    pub reads: Vec<Read>,
+    /// The place in the same stored file of a record whose reads this run has made too, as offset
+    /// and length. That record has no base itself.
+    #[bilrost(3)]
+    pub base: Option<(u64, u64)>,
+    /// The positions of those reads of the base that this run has not made.
+    #[bilrost(tag(4), encoding(packed))]
+    pub unshared: BTreeSet<u32>,
+    /// Why the newest result with the same key was not taken: the first of its reads that had
+    /// changed, with what this run's view has instead.
+    #[bilrost(5)]
+    pub miss: Option<Read>,
+    /// True if the run was part of a refresh, which replaces all older results with its key.
+    #[bilrost(6)]
+    pub is_refresh: bool,
+}
+
+impl ReadRecord {
+    /// Keeps only the reads that differ from those of the record at `place`.
+    pub fn share_with(&mut self, base: &[Read], place: (u64, u64)) {
+        let positions = 0..base.len() as u32;
+        self.unshared = positions
+            .filter(|at| self.reads.binary_search(&base[*at as usize]).is_err())
+            .collect();
+        self.reads.retain(|read| base.binary_search(read).is_err());
+        self.base = Some(place);
+    }
+
+    /// The bytes that follow the bundle, and the offset of the record in them.
+    pub fn encode(&self) -> (Vec<u8>, u64) {
+        let record = self.to_record();
+        let length = (record.len() as u32).to_le_bytes();
+        ([&length, &record[..]].concat(), LENGTH_SIZE)
+    }
+
+    /// Reads the record of a keyed result, with the reads of its base. `read` returns a piece of a
+    /// stored file.
+    pub fn load<E: From<DecodeError>>(
+        bundle: &Bundle,
+        mut read: impl FnMut(FileAddress) -> Result<Vec<u8>, E>,
+    ) -> Result<Self, E> {
+        let malformed = || DecodeError::Body {
+            what: "a result has no record of its reads",
+        };
+        let mut read_piece = |offset: u64, length: u64| {
+            if length > RECORD_SIZE_MAX as u64 {
+                return Err(malformed().into());
+            }
+            read(FileAddress {
+                file: bundle.file,
+                piece: Some((offset, length)),
+            })
+        };
+
+        let length = read_piece(bundle.end(), LENGTH_SIZE)?;
+        let length = u32::from_le_bytes(length.try_into().map_err(|_| malformed())?);
+        let bytes = read_piece(bundle.end().saturating_add(LENGTH_SIZE), length.into())?;
+        let mut record = Self::from_record(&bytes)?;
+
+        if let Some((offset, length)) = record.base.take() {
+            let base = Self::from_record(&read_piece(offset, length)?)?;
+            let unshared = std::mem::take(&mut record.unshared);
+            let shared = (0..).zip(base.reads).filter(|it| !unshared.contains(&it.0));
+            record.reads.extend(shared.map(|(_, read)| read));
+            record.reads.sort();
+        }
+        Ok(record)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record_of(paths: &[&str]) -> ReadRecord {
+        let read = |path: &&str| Read {
+            access: Access::Entry,
+            path: path.as_bytes().to_vec(),
+            found: None,
+        };
+        ReadRecord {
+            reads: paths.iter().map(read).collect(),
+            ..ReadRecord::default()
+        }
+    }
+
+    #[test]
+    fn a_record_stores_only_what_differs_from_its_base() {
+        let first = record_of(&["/a", "/one", "/z"]);
+        let second = record_of(&["/a", "/two", "/z"]);
+        let (mut file, offset) = first.encode();
+
+        let mut shared = second.clone();
+        shared.share_with(&first.reads, (offset, file.len() as u64 - offset));
+        assert_eq!(shared.reads, record_of(&["/two"]).reads);
+
+        let bundle = Bundle {
+            offset: file.len() as u64,
+            ..Bundle::default()
+        };
+        file.extend(shared.encode().0);
+        let loaded = ReadRecord::load::<DecodeError>(&bundle, |address| {
+            let (offset, length) = address.piece.unwrap();
+            Ok(file[offset as usize..][..length as usize].to_vec())
+        });
+        assert_eq!(loaded.unwrap(), second);
+    }
+}

@@ -1,0 +1,91 @@
+//! Passes the lookups and listings of cached runs through their traces (`crate::mount::trace`).
+
+use wire::reads::Access;
+
+use super::FileServer;
+use crate::lock;
+use crate::mount::inodes::JOBS;
+use crate::mount::input::Attr;
+use crate::mount::kernel::{Kernel, Validity};
+use crate::mount::trace::{is_alias, is_listing};
+
+impl<K: Kernel> FileServer<K> {
+    /// The inode for which a number of the kernel stands.
+    pub(in crate::mount) fn inode_of(&self, number: u64) -> u64 {
+        if is_alias(number) {
+            lock(&self.traces).inode_of(number)
+        } else {
+            number
+        }
+    }
+
+    /// The attributes that the kernel gets for a name in the directory that it knows as `parent`.
+    /// `is_traced` is false for files, and for other inputs, which are in the key as a whole.
+    fn with_alias(&self, parent: u64, name: &[u8], attr: Attr, is_traced: bool) -> Attr {
+        let inode = match parent {
+            JOBS => lock(&self.traces).root_alias(attr.inode),
+            _ if is_traced => lock(&self.traces).child_alias(parent, name, attr.inode),
+            _ => attr.inode,
+        };
+        Attr { inode, ..attr }
+    }
+
+    /// Answers a lookup. `None` means that the name does not exist.
+    pub(super) fn answer_lookup(
+        &self,
+        reader: u32,
+        parent: u64,
+        name: &[u8],
+        attr: Option<Attr>,
+        reply: K::LookupReply,
+    ) {
+        let mut validity = Validity::Forever;
+        if is_alias(parent) {
+            let directory = self.inode_of(parent);
+            let is_hollow = self.inodes().is_hollow(directory);
+            let is_listed = lock(&self.traces).is_listed(parent);
+
+            if is_hollow {
+                lock(&self.traces).note(parent, None, Access::Tree);
+            } else if is_listed && is_listing(reader) {
+                validity = Validity::Once;
+            } else {
+                lock(&self.traces).note(parent, Some(name), Access::Entry);
+            }
+        }
+
+        let attr = attr.map(|attr| {
+            let is_traced = is_alias(parent) && self.inodes().is_view_directory(attr.inode);
+            self.with_alias(parent, name, attr, is_traced)
+        });
+        K::found(reply, attr.as_ref(), validity);
+    }
+
+    /// Like `InodeTable::entries`, for the directory that the kernel knows as `number`.
+    pub(in crate::mount) fn entries(
+        &self,
+        number: u64,
+        from: u64,
+        add: &mut dyn FnMut(u64, &[u8], &Attr, Validity) -> bool,
+    ) -> bool {
+        let inode = self.inode_of(number);
+        let inodes = self.inodes();
+
+        let mut validity = Validity::Forever;
+        if is_alias(number) {
+            let access = if inodes.is_hollow(inode) {
+                Access::Tree
+            } else {
+                Access::Listing
+            };
+            lock(&self.traces).note(number, None, access);
+            validity = Validity::Once;
+        }
+
+        inodes.entries(inode, from, &mut |next, name, attr| {
+            let is_traced = is_alias(number) && inodes.is_view_directory(attr.inode);
+            let attr = self.with_alias(number, name, *attr, is_traced);
+            add(next, name, &attr, validity)
+        })
+    }
+}

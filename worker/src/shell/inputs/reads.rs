@@ -1,0 +1,391 @@
+//! Says what a view has at the paths that a cached run has used (`wire::reads`).
+//!
+//! One function serves both the run that records its reads and the later one that compares them, so
+//! they cannot disagree. Whatever is not known makes a chunk run again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::sync::Mutex;
+
+use content::view::{Found, LayerEntry, NodeContent, View, ViewNode};
+use wire::job::{as_path, is_system_software};
+use wire::reads::{Access, BYTECODE_DIRECTORY, RECORD_SIZE_MAX, Read, ReadRecord};
+use wire::{EntryKind, FileAddress, Hash};
+
+use super::keys::KeyHasher;
+use super::reuse::CachedJob;
+use super::view::StagedView;
+use crate::listing::StoredReader;
+use crate::lock;
+use crate::mount::{TreeBytes, UsedPaths};
+use crate::shell::runs::chunk_run::ChunkRun;
+
+const NUMBER_WORD: &[u8] = b"ZG_CHUNK";
+const COUNT_WORD: &[u8] = b"ZG_CHUNK_COUNT";
+
+/// Larger files are data, and not searched for these words, unless they are executable. In bytes.
+const SEARCHED_SIZE_MAX: u64 = 16 << 20;
+const SEARCHED_ROW_SIZE_MAX: u64 = 1 << 20;
+const SEARCH_STEP: u64 = 4 << 20;
+
+/// Bytes of a read in a record at most, besides its path.
+const READ_SIZE: usize = 64;
+
+/// What the runs of a job have found out about its view.
+#[derive(Debug, Default)]
+pub(super) struct ReadMemory {
+    directories: Mutex<BTreeMap<(Access, Vec<u8>), Hash>>,
+    /// The variables that each file mentions, by its hash.
+    mentions: Mutex<BTreeMap<Hash, BTreeSet<Access>>>,
+}
+
+/// The paths that a run has used, and its view at its end.
+#[derive(Debug)]
+pub(crate) struct ViewTrace {
+    pub(crate) used: UsedPaths,
+    pub(crate) view: View<TreeBytes>,
+}
+
+/// The view of one run.
+pub(super) struct RunReads<'a> {
+    run: &'a ChunkRun,
+    memory: &'a ReadMemory,
+    /// The view as it was staged, and with the answers since. `None` if the job has none.
+    views: Option<(&'a StagedView, View<TreeBytes>)>,
+}
+
+/// The record to store with the result of a run. `None` if the run has no key. `trace` is `None`
+/// unless its view was mounted.
+pub(crate) fn record_of(
+    run: &ChunkRun,
+    trace: Option<&ViewTrace>,
+    stored: &StoredReader<'_>,
+) -> Option<ReadRecord> {
+    let miss = run.miss.as_ref()?;
+    let cached = run.staged.cached.as_ref()?;
+    let view = RunReads::new(run, cached, trace.map(|it| it.view.clone()));
+
+    let everything = UsedPaths::from([(Access::Tree, "/".into())]);
+    let used = trace.map_or(&everything, |it| &it.used);
+    let mut reads = miss.named.clone();
+    for (access, path) in used {
+        reads.extend(view.read(*access, path));
+    }
+    reads.extend(view.variable_reads(&reads, stored));
+    reads.sort();
+
+    let size: usize = reads.iter().map(|it| it.path.len() + READ_SIZE).sum();
+    let has_lost_trace = trace.is_none() && run.staged.mounted_view().is_some();
+    if size > RECORD_SIZE_MAX / 2 || has_lost_trace {
+        reads = vec![Read {
+            access: Access::Tree,
+            path: b"/".into(),
+            found: None,
+        }];
+    }
+
+    let cache = run.job.spec.cache.as_ref();
+    Some(ReadRecord {
+        key: run.keyed?.mark.key,
+        reads,
+        miss: miss.changed.clone(),
+        is_refresh: cache.is_some_and(|it| it.is_refresh()),
+        ..ReadRecord::default()
+    })
+}
+
+impl<'a> RunReads<'a> {
+    /// `answered` is the view of the mount, if it has one.
+    pub(super) fn new(
+        run: &'a ChunkRun,
+        cached: &'a CachedJob,
+        answered: Option<View<TreeBytes>>,
+    ) -> Self {
+        let staged = run.staged.view.as_ref();
+        Self {
+            run,
+            memory: &cached.memory,
+            views: staged.map(|it| (it, answered.unwrap_or_else(|| it.view.clone()))),
+        }
+    }
+
+    /// The first of an earlier run's reads that would find something else now. `named` are the paths
+    /// of the machine that this run's command names.
+    pub(super) fn first_change(&self, earlier: &[Read], named: &[Read]) -> Option<Read> {
+        for read in earlier {
+            let found = match read.access {
+                Access::Machine => {
+                    let now = named.iter().find(|it| it.path == read.path);
+                    now.map_or(Some(Hash::NIL), |it| it.found)
+                }
+                access => self.found(access, as_path(&read.path)),
+            };
+            if found.is_none() || found != read.found {
+                return Some(Read {
+                    found,
+                    ..read.clone()
+                });
+            }
+        }
+        named.iter().find(|it| !earlier.contains(it)).cloned()
+    }
+
+    /// `None` if the use does not count.
+    fn read(&self, mut access: Access, path: &Path) -> Option<Read> {
+        let (_, view) = self.views.as_ref()?;
+
+        // Bytecode that was found counts like any file, because it may be stale.
+        let is_bytecode = path
+            .parent()
+            .is_some_and(|it| it.ends_with(BYTECODE_DIRECTORY));
+        let is_missing = is_bytecode && view.find(path) == Found::Absent;
+        if access == Access::Entry && (is_missing || path.ends_with(BYTECODE_DIRECTORY)) {
+            return None;
+        }
+
+        let mut found = self.found(access, path);
+        if found.is_none() && access == Access::Entry {
+            access = Access::Attributes;
+            found = self.found(access, path);
+        }
+        Some(Read {
+            access,
+            path: path.as_os_str().as_bytes().to_vec(),
+            found,
+        })
+    }
+
+    /// A hash of what this use of a path finds. `None` if that is not known.
+    fn found(&self, access: Access, path: &Path) -> Option<Hash> {
+        let mut key = KeyHasher::default();
+        match access {
+            Access::ChunkNumber => key.add("chunk", &[&self.run.chunk_number().to_le_bytes()]),
+            Access::ChunkCount => key.add("count", &[&self.run.job.chunk_count.to_le_bytes()]),
+            Access::Entry | Access::Attributes => self.add_entry(&mut key, access, path)?,
+            Access::Listing | Access::Tree => return self.found_in_directory(access, path),
+            Access::Machine => return None,
+        }
+        Some(key.finish())
+    }
+
+    /// What a path leads to. The outer `None` means that this is not known.
+    fn node_at(&self, path: &Path) -> Option<Option<ViewNode>> {
+        let (staged, view) = self.views.as_ref()?;
+        let may_ask = path
+            .parent()
+            .is_some_and(|it| staged.spec.root_of(it).is_some());
+        match view.find(path) {
+            Found::Node(node) => Some(Some(node)),
+            Found::Unlisted if may_ask => None,
+            Found::Unlisted | Found::Absent | Found::Hidden => Some(None),
+        }
+    }
+
+    fn add_entry(&self, key: &mut KeyHasher, access: Access, path: &Path) -> Option<()> {
+        let (_, view) = self.views.as_ref()?;
+        let Some(node) = self.node_at(path)? else {
+            return Some(());
+        };
+
+        let entry = view.entry(node.first);
+        let content = match entry.kind() {
+            EntryKind::Directory => Vec::new(),
+            EntryKind::Symlink => view.tree(node.first).target(entry).to_vec(),
+            // Without its hash, only the time tells that a file has changed.
+            EntryKind::File if access == Access::Attributes => {
+                let time = entry.modified();
+                format!("{} {}.{}", entry.length(), time.s, time.ns).into()
+            }
+            EntryKind::File => view.entry(stored_entry(view, &node)?).hash().0.to_vec(),
+        };
+        key.add_entry(b"", entry.kind(), entry.mode(), &content);
+        Some(())
+    }
+
+    fn found_in_directory(&self, access: Access, path: &Path) -> Option<Hash> {
+        let name = (access, path.as_os_str().as_bytes().to_vec());
+        if let Some(known) = lock(&self.memory.directories).get(&name) {
+            return Some(*known);
+        }
+
+        let mut key = KeyHasher::default();
+        if access == Access::Listing {
+            self.add_listing(&mut key, path)?;
+        } else {
+            self.add_tree(&mut key, path)?;
+        }
+
+        let found = key.finish();
+        lock(&self.memory.directories).insert(name, found);
+        Some(found)
+    }
+
+    fn add_listing(&self, key: &mut KeyHasher, path: &Path) -> Option<()> {
+        let (staged, view) = self.views.as_ref()?;
+        let Some(directory) = self.node_at(path)? else {
+            return Some(());
+        };
+        if staged.spec.root_of(path).is_some() {
+            stored_entry(view, &directory)?;
+        }
+
+        key.add("listing", &[]);
+        for (name, node) in sorted_children(view, &directory) {
+            if name != BYTECODE_DIRECTORY.as_bytes() {
+                key.add_entry(name, view.entry(node.first).kind(), 0, b"");
+            }
+        }
+        Some(())
+    }
+
+    /// An entry that is not stored counts by its name: a run that uses it fails.
+    fn add_tree(&self, key: &mut KeyHasher, top: &Path) -> Option<()> {
+        let (staged, _) = self.views.as_ref()?;
+        let view = &staged.view;
+
+        walk(staged, top, &mut |path, node| {
+            let path = path.as_os_str().as_bytes();
+            let Some(at) = stored_entry(view, node) else {
+                return key.add("not stored", &[path]);
+            };
+
+            let entry = view.entry(at);
+            let content = [&entry.hash().0, view.tree(at).target(entry)].concat();
+            key.add_entry(path, entry.kind(), view.entry(node.first).mode(), &content);
+        });
+        Some(())
+    }
+
+    /// The variables with the number and the count of chunks, if the files of `reads` mention them.
+    fn variable_reads(&self, reads: &[Read], stored: &StoredReader<'_>) -> Vec<Read> {
+        let spec = &self.run.job.spec;
+        let Some((staged, view)) = self.views.as_ref().filter(|_| !spec.keys_chunk_count()) else {
+            return Vec::new();
+        };
+
+        let mut mentioned = BTreeMap::new();
+        let mut search = |path: &Path, node: &ViewNode| {
+            let at = stored_entry(view, node).filter(|at| !staged.is_of_environment(*at));
+            for access in at.into_iter().flat_map(|at| self.mentions(at, stored)) {
+                mentioned.entry(access).or_insert_with(|| path.to_owned());
+            }
+        };
+
+        let mut unsearched = None;
+        for read in reads {
+            let path = as_path(&read.path);
+            match read.access {
+                Access::Entry => view
+                    .find(path)
+                    .node()
+                    .iter()
+                    .for_each(|it| search(path, it)),
+                Access::Tree => {
+                    unsearched = Some(path);
+                    if path == Path::new("/") {
+                        walk(staged, path, &mut search);
+                    }
+                }
+                Access::Machine if !is_system_software(path) => unsearched = Some(path),
+                Access::Machine
+                | Access::Attributes
+                | Access::Listing
+                | Access::ChunkNumber
+                | Access::ChunkCount => {}
+            }
+        }
+
+        // Software that divides work by the number of its chunk also needs their count.
+        if let Some(path) = unsearched.filter(|_| spec.keys_chunk_numbers()) {
+            let count = mentioned.entry(Access::ChunkCount);
+            count.or_insert_with(|| path.to_owned());
+        }
+
+        let reads = mentioned.into_iter().map(|(access, path)| Read {
+            access,
+            found: self.found(access, &path),
+            path: path.into_os_string().into_encoded_bytes(),
+        });
+        reads.collect()
+    }
+
+    /// The variables that a stored file mentions. One that cannot be read may have both.
+    fn mentions(&self, at: LayerEntry, stored: &StoredReader<'_>) -> BTreeSet<Access> {
+        let mut found = BTreeSet::new();
+        let Some((staged, view)) = &self.views else {
+            return found;
+        };
+
+        let entry = view.entry(at);
+        let size_max = match staged.rows_layer == Some(at.layer) {
+            true if self.run.staged.withholds_rows() => 0,
+            _ if entry.is_executable() => u64::MAX,
+            true => SEARCHED_ROW_SIZE_MAX,
+            false => SEARCHED_SIZE_MAX,
+        };
+        let Some((file, start)) = view.place(at).filter(|_| entry.length() <= size_max) else {
+            return found;
+        };
+        if let Some(known) = lock(&self.memory.mentions).get(&entry.hash()) {
+            return known.clone();
+        }
+
+        for offset in (0..entry.length()).step_by(SEARCH_STEP as usize) {
+            let length = (entry.length() - offset).min(SEARCH_STEP + COUNT_WORD.len() as u64);
+            let address = FileAddress {
+                file: file.file(),
+                piece: Some((start + offset, length)),
+            };
+            let Ok(pieces) = stored.read_all(&[address]) else {
+                return [Access::ChunkNumber, Access::ChunkCount].into();
+            };
+            found.extend(pieces.iter().flat_map(|bytes| variables_in(bytes)));
+        }
+
+        lock(&self.memory.mentions).insert(entry.hash(), found.clone());
+        found
+    }
+}
+
+fn variables_in(bytes: &[u8]) -> impl Iterator<Item = Access> {
+    let starts = (0..bytes.len()).filter(|at| bytes[*at] == NUMBER_WORD[0]);
+    starts.filter_map(|at| match &bytes[at..] {
+        rest if rest.starts_with(COUNT_WORD) => Some(Access::ChunkCount),
+        rest => rest.starts_with(NUMBER_WORD).then_some(Access::ChunkNumber),
+    })
+}
+
+/// The entry that has the bytes of a file, or completes the listing of a directory.
+fn stored_entry(view: &View<TreeBytes>, node: &ViewNode) -> Option<LayerEntry> {
+    match view.content(node) {
+        NodeContent::Known(at) => Some(at),
+        NodeContent::Pending | NodeContent::Denied | NodeContent::Changed => None,
+    }
+}
+
+fn sorted_children<'a>(
+    view: &'a View<TreeBytes>,
+    directory: &'a ViewNode,
+) -> BTreeMap<&'a [u8], ViewNode> {
+    let children = view.children(directory, 0);
+    children.map(|(_, name, node)| (name, node)).collect()
+}
+
+/// Visits all that the job's own layers have at and below `top`, except for the bytecode of
+/// environments.
+fn walk(staged: &StagedView, top: &Path, visit: &mut dyn FnMut(&Path, &ViewNode)) {
+    let view = &staged.view;
+    let mut open = Vec::from_iter(view.find(top).node().map(|node| (top.to_owned(), node)));
+
+    while let Some((path, node)) = open.pop() {
+        if path.ends_with(BYTECODE_DIRECTORY) && staged.is_of_environment(node.first) {
+            continue;
+        }
+        visit(&path, &node);
+
+        for (name, child) in sorted_children(view, &node) {
+            open.push((path.join(as_path(name)), child));
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Finds the earlier result that a run of a cached job can take: one with the same key, whose reads
+//! would find the same now.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use wire::job::{CacheMark, JobCache};
+use wire::reads::{Read, ReadRecord};
+use wire::result::Bundle;
+use wire::{ChunkState, Hash};
+
+use super::named_paths::MachineStamps;
+use super::reads::{ReadMemory, RunReads};
+use super::stage::{InputFile, Stager};
+use crate::core::{JobDetails, KeyedRun};
+use crate::shell::runs::chunk_run::ChunkRun;
+use crate::shell::runs::isolation::Isolation;
+use crate::supply::InputError;
+
+/// Number of results with the same key that are compared.
+const CANDIDATES_MAX: usize = 8;
+
+/// What a worker finds out once for all chunks of a cached job.
+#[derive(Debug)]
+pub(crate) struct CachedJob {
+    /// Hash of the parts of the key that all chunks share.
+    shared: Hash,
+    /// The results of the earlier jobs by key, newest first.
+    earlier: BTreeMap<Hash, Vec<Bundle>>,
+    pub(super) memory: ReadMemory,
+    stamps: MachineStamps,
+}
+
+/// What a run that is not reused knows before its program starts.
+#[derive(Debug, Default)]
+pub(crate) struct CacheMiss {
+    /// The paths of the machine that its command names.
+    pub(super) named: Vec<Read>,
+    /// See `ReadRecord::miss`.
+    pub(super) changed: Option<Read>,
+}
+
+impl Stager {
+    /// `files` are the inputs that all chunks share.
+    pub(super) fn cached_job(
+        &self,
+        job: &JobDetails,
+        cache: &JobCache,
+        files: &[InputFile],
+    ) -> Result<CachedJob, InputError> {
+        let earlier = self.earlier_results(cache);
+        Ok(CachedJob {
+            shared: self.shared_key(job, files)?,
+            earlier: earlier.map_err(|error| error.about("the keys of an earlier job"))?,
+            memory: ReadMemory::default(),
+            stamps: MachineStamps::default(),
+        })
+    }
+
+    fn earlier_results(&self, cache: &JobCache) -> Result<BTreeMap<Hash, Vec<Bundle>>, InputError> {
+        let mut earlier = BTreeMap::<Hash, Vec<Bundle>>::new();
+        for id in &cache.earlier {
+            // The answer does not say which files are lost, and a result in one of them would never
+            // be made again. Older jobs may have results that this one has refreshed.
+            if self.masters()?.job(*id)?.files_lost > 0 {
+                break;
+            }
+
+            self.for_each_record(*id, |record| {
+                let result = record.result;
+                let result = result.filter(|_| record.state == ChunkState::Finished);
+                let Some((mark, bundle)) = result.and_then(|it| it.cache.zip(it.bundle)) else {
+                    return;
+                };
+
+                let known = earlier.entry(mark.key).or_default();
+                let is_same = |it: &Bundle| (it.file, it.offset) == (bundle.file, bundle.offset);
+                if known.len() < CANDIDATES_MAX && !known.iter().any(is_same) {
+                    known.push(bundle);
+                }
+            })?;
+        }
+        Ok(earlier)
+    }
+
+    /// Gives a run its key, and an earlier result if one fits. `files` are the inputs that only its
+    /// chunk gets.
+    pub(super) fn look_for_result(
+        &self,
+        run: &mut ChunkRun,
+        cached: &CachedJob,
+        files: &[InputFile],
+        isolation: Isolation,
+    ) -> Result<(), InputError> {
+        let key = self.chunk_key(run, cached.shared, files)?;
+        let mut miss = CacheMiss {
+            named: self.named_paths(run, &cached.stamps, isolation),
+            changed: None,
+        };
+
+        let mount = self.context.mount.as_ref();
+        let reads = RunReads::new(run, cached, mount.and_then(|it| it.view_of(run.job.id)));
+        let mut found = None;
+        for bundle in cached.earlier.get(&key).into_iter().flatten() {
+            let Some(record) = self.stored_record(bundle, key) else {
+                break;
+            };
+            let Some(changed) = reads.first_change(&record.reads, &miss.named) else {
+                found = Some(*bundle);
+                break;
+            };
+
+            miss.changed.get_or_insert(changed);
+            if record.is_refresh {
+                break;
+            }
+        }
+
+        let is_reused = found.is_some();
+        run.keyed = Some(KeyedRun {
+            mark: CacheMark { key, is_reused },
+            bundle: found,
+        });
+        run.miss = (!is_reused).then(|| Arc::new(miss));
+        Ok(())
+    }
+
+    /// `None` if it cannot be read, which only costs a run.
+    fn stored_record(&self, bundle: &Bundle, key: Hash) -> Option<ReadRecord> {
+        let reader = self.reader();
+        let record = ReadRecord::load(bundle, |address| {
+            Ok::<_, InputError>(reader.read_all(&[address])?.pop().unwrap_or_default())
+        });
+
+        let record = record.inspect_err(|error| {
+            tracing::warn!(file = %bundle.file, %error, "cannot read the record of an earlier run");
+        });
+        record.ok().filter(|record| record.key == key)
+    }
+}
