@@ -76,18 +76,22 @@ fn a_result_is_adopted_once_and_outlives_the_earlier_job() {
 
 #[test]
 fn a_result_that_the_earlier_job_does_not_have_is_refused() {
-    for (count, chunk, content) in [
-        (2, 1, &b"own"[..]),
-        (2, 7, b"own"),
-        (2, 0, b"foreign"),
-        (3, 0, b"own"),
-    ] {
-        let mut state = two_jobs(count);
-        let outcome = apply(&mut state, adopt(chunk, content));
-        assert!(
-            format!("{outcome:?}").contains("cannot adopt"),
-            "{outcome:?}"
-        );
-        assert_eq!(state.jobs[&J2].counts().finished, 0);
+    let mut state = two_jobs(2);
+    let outcome = apply(&mut state, adopt(0, b"foreign"));
+
+    assert!(
+        format!("{outcome:?}").contains("cannot adopt"),
+        "{outcome:?}"
+    );
+    assert_eq!(state.jobs[&J2].counts().finished, 0);
+}
+
+#[test]
+fn a_result_may_get_any_index_that_the_new_job_has() {
+    let mut state = two_jobs(3);
+    for (chunk, changed) in [(7, 0), (2, 1)] {
+        let outcome = apply(&mut state, adopt(chunk, b"own"));
+        assert_eq!(outcome, RequestOutcome::Changed { changed });
     }
+    assert_eq!(state.jobs[&J2].ended_state(2), Some(ChunkState::Finished));
 }

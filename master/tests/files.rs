@@ -74,6 +74,7 @@ impl Log {
                 jobs_before: WallTime(0),
                 remains_before: WallTime(0),
                 files_before,
+                ..Expiry::default()
             }
             .frame(),
         )
@@ -236,6 +237,7 @@ fn old_jobs_are_deleted() {
             jobs_before,
             remains_before: none,
             files_before: none,
+            ..Expiry::default()
         }
         .frame()
     };

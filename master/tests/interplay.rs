@@ -275,6 +275,7 @@ impl Cluster {
                     jobs_before: before(0),
                     remains_before: before(1),
                     files_before: before(2),
+                    ..Expiry::default()
                 }
                 .frame()
             }
@@ -344,6 +345,7 @@ fn a_copy_is_not_deleted_before_it_is_compared() {
             jobs_before: WallTime(u64::MAX),
             remains_before: none,
             files_before: none,
+            ..Expiry::default()
         }
         .frame(),
     );

@@ -28,4 +28,5 @@ mod streams;
 mod succession;
 mod usage;
 mod watch;
+mod written;
 mod years;

@@ -199,6 +199,7 @@ fn remains_are_deleted_before_their_job_or_with_it() {
             jobs_before: none,
             remains_before: WallTime(before),
             files_before: none,
+            ..Expiry::default()
         }
         .frame()
     };
@@ -230,6 +231,7 @@ fn deleted_remains_are_no_longer_shared() {
             jobs_before: none,
             remains_before: WallTime(1_000_000),
             files_before: none,
+            ..Expiry::default()
         }
         .frame(),
     );

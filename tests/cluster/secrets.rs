@@ -182,7 +182,7 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named() {
         "zg ledger market register bob --max-length 100 --price '0.0003 ZIG'",
     )
     .expect_success();
-    let bought_run = || {
+    let bought_run = |submit: &str| {
         let buy = "zg --json ledger market buy 40 '0.04 ZIG' --workers bob --redundancy 1";
         let bought: serde_json::Value =
             serde_json::from_slice(&by(&dev, "ann", buy).expect_success().stdout).expect("JSON");
@@ -190,9 +190,7 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named() {
             .as_str()
             .expect("an address")
             .to_owned();
-        let run = format!(
-            "zg -q submit --agreement {agreement} --wait --secret KEY --shell 'echo ${{#KEY}}' >&2 || true"
-        );
+        let run = format!("AGREEMENT={agreement}; {submit} >&2 || true");
         let said = by(
             &dev,
             "ann",
@@ -206,7 +204,8 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named() {
         said
     };
 
-    let refused = bought_run();
+    let submit = "zg -q submit --agreement $AGREEMENT --wait --secret KEY --shell 'echo ${#KEY}'";
+    let refused = bought_run(submit);
     assert!(
         refused.contains("belongs to bob") && refused.contains("--allow-node"),
         "{refused}"
@@ -217,7 +216,19 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named() {
         &format!("echo '{VALUE}' | zg secret set KEY --allow-node bob/{node}"),
     )
     .expect_success();
-    assert_eq!(bought_run(), format!("{}\n", VALUE.len()));
+    assert_eq!(bought_run(submit), format!("{}\n", VALUE.len()));
+
+    // No permission holds for a store, also if a job file names it.
+    let store = format!(
+        "echo '{VALUE}' | zg secret set store:s3://lab --allow-node bob/{node}; \
+        printf '[[job]]\\nshell = \"true\"\\nstores = [\"s3://lab\"]' > store.toml"
+    );
+    by(&dev, "ann", &store).expect_success();
+    let refused = bought_run(
+        "job=$(zg --json submit --hold --no-input --file store.toml | grep -oE '[0-9a-f-]{36}' | head -1); \
+        zg ledger market attach $AGREEMENT $job >&2 && zg wait last",
+    );
+    assert!(refused.contains("the keys of stores"), "{refused}");
 }
 
 #[test]

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from lab import Machine, Shell
 from lab.machine import SYSTEM_PATH
+from lab.software import conda_environment
 
 NOBODY = 65534
 
@@ -45,21 +46,7 @@ class Site(Machine):
 
     def conda(self, name, *packages):
         """Returns an environment with packages of conda-forge."""
-        prefix = self.cache / name
-        if not (prefix / "complete").exists():
-            run(
-                "micromamba",
-                "create",
-                "--quiet",
-                "--yes",
-                "--prefix",
-                prefix,
-                "--channel",
-                "conda-forge",
-                *packages,
-            )
-            (prefix / "complete").touch()
-        return prefix
+        return conda_environment(self.cache / name, *packages)
 
     def shell(self, home, user="root", kind=None, prefix=(), **variables):
         """Returns a shell whose bash is started by the command `prefix`."""

@@ -54,7 +54,6 @@ def prepare(site):
 
 class SeaweedFS:
     url = "s3://bucket"
-    options = "--secret AWS_ACCESS_KEY_ID --secret AWS_SECRET_ACCESS_KEY"
 
     def __init__(self, site):
         remote = {
@@ -97,7 +96,6 @@ class SeaweedFS:
 
 class Hdfs:
     url = HDFS
-    options = ""
 
     def __init__(self, site):
         self.shell = site.shell(
@@ -164,8 +162,7 @@ def test_a_store_holds_inputs_and_results(site, kind):
     dev = DevCluster(site, "--workers 3 --cpus 2 --no-borrow")
     ann = site.shell("ann", ZG_CLUSTER=str(dev.directory), AWS_ENDPOINT_URL=S3)
     until("the cluster is ready", lambda: len(ann.nodes("worker")) == 3)
-    ann.ok(f"echo {KEY} | zg secret set AWS_ACCESS_KEY_ID")
-    ann.ok(f"echo {SECRET} | zg secret set AWS_SECRET_ACCESS_KEY")
+    ann.ok(f"AWS_ACCESS_KEY_ID={KEY} AWS_SECRET_ACCESS_KEY={SECRET} zg store add s3://bucket")
 
     local = site.folder / "local"
     (local / "raw/deep/er").mkdir(parents=True)
@@ -204,7 +201,7 @@ def newest_import(ann):
 
 def imports(ann, store, local):
     def expect_fetched(count):
-        assert ann.ok(f"zg run {store.options} --input {store.url}/raw --shell '{SUMS}'") == ann.ok(
+        assert ann.ok(f"zg run --input {store.url}/raw --shell '{SUMS}'") == ann.ok(
             f"cd {local}; {SUMS}"
         )
         job = newest_import(ann)
@@ -216,9 +213,7 @@ def imports(ann, store, local):
     ann.ok(f"cd {local}; head -c 200000 /dev/urandom | tee raw/7.csv > new/7.csv")
     store.upload(local / "new", "raw")
     expect_fetched(1)
-    ann.ok(
-        f"zg run {store.options} --input {store.url}/raw/7.csv:x -- cat x | cmp - {local}/raw/7.csv"
-    )
+    ann.ok(f"zg run --input {store.url}/raw/7.csv:x -- cat x | cmp - {local}/raw/7.csv")
 
 
 def objects_of_chunks(ann, store, local):
@@ -226,15 +221,14 @@ def objects_of_chunks(ann, store, local):
         return sum(file["length"] for file in ann.json("file ls --all", "files"))
 
     before = stored()
-    printed = ann.ok(
-        f"zg run {store.options} --each-file '{store.url}/raw/*.csv' -- md5sum {{file}} | sort"
-    )
+    printed = ann.ok(f"zg run --each-file '{store.url}/raw/*.csv' -- md5sum {{file}} | sort")
     assert printed == ann.ok(f"cd {local}; md5sum raw/*.csv | sort")
     assert stored() - before < 200_000, "the objects have entered the storage"
 
 
 def expect_objects(ann, store, local, prefix):
     store.download(prefix, local / prefix)
+    (local / prefix / "_zg_manifest").unlink()
     ann.ok(
         f"zg job get last {local}/got-{prefix} {'--merge' if prefix == 'merged' else ''}; "
         f"diff -r {local}/{prefix} {local}/got-{prefix}"
@@ -247,16 +241,12 @@ def puts(ann, store, local):
         "mkdir d; echo $ZG_CHUNK > 'd/a b'; head -c $((ZG_CHUNK * 2))M /dev/urandom > r; "
         "[ $ZG_ATTEMPT = 2 ] || { touch lost; exit 1; }"
     )
-    ann.ok(
-        f"zg run {store.options} --array 1-10 --retries 1 --put {store.url}/out "
-        f"--shell {shlex.quote(script)}"
-    )
+    ann.ok(f"zg run --array 1-10 --retries 1 --get {store.url}/out --shell {shlex.quote(script)}")
     expect_objects(ann, store, local, "out")
     assert len(list((local / "out").rglob("*"))) == 10 * 4
 
     ann.ok(
-        f"zg run {store.options} --param n=1-5 --put {store.url}/merged --merge "
-        f"--shell 'echo {{n}} > {{n}}.txt'"
+        f"zg run --param n=1-5 --get {store.url}/merged --merge --shell 'echo {{n}} > {{n}}.txt'"
     )
     expect_objects(ann, store, local, "merged")
 
@@ -270,7 +260,7 @@ def puts(ann, store, local):
         )
         store.upload(local / "left", "swept")
         ann.ok(
-            f"zg run --array 1-2 --put {store.url}/swept --shell 'echo a > r; echo b > .r.tmp.2'"
+            f"zg run --array 1-2 --get {store.url}/swept --shell 'echo a > r; echo b > .r.tmp.2'"
         )
         expect_objects(ann, store, local, "swept")
 
@@ -284,8 +274,7 @@ def outages(ann, store, local):
         (local / f"second/{number}").write_text(f"{number}\n")
     store.upload(local / "second", "second")
     options = (
-        f"{store.options} --input {store.url}/second --each-file '{store.url}/raw/*.csv' "
-        f"--put {store.url}/copies"
+        f"--input {store.url}/second --each-file '{store.url}/raw/*.csv' --get {store.url}/copies"
     )
     client = ann.start(
         "client",
@@ -317,16 +306,13 @@ def outages(ann, store, local):
 
 
 def refusals(ann, store, local):
-    ann.fails(f"zg run {store.options} --input {store.url}/none -- true", "/none")
-    if store.options:
-        ann.fails(f"zg run --input {store.url}/raw -- true", "denied", "--secret AWS_ACCESS_KEY_ID")
-        ann.fails(f"zg run --put {store.url}/denied -- touch o", "denied")
+    ann.fails(f"zg run --input {store.url}/none -- true", "/none")
     stop(store)
     ann.fails(
-        f"ZG_TRANSFER_TIMEOUT=2 zg run {store.options} --input {store.url}/raw -- true",
+        f"ZG_TRANSFER_TIMEOUT=2 zg run --input {store.url}/raw -- true",
         "cannot list",
     )
     ann.fails(
-        f"ZG_TRANSFER_TIMEOUT=2 zg run {store.options} --put {store.url}/late -- touch o",
-        "has failed",
+        f"ZG_TRANSFER_TIMEOUT=2 zg run --get {store.url}/late -- touch o",
+        "cannot write to",
     )

@@ -26,6 +26,9 @@ KINDS = {
     "no_namespaces": {"rootless": True, "lacks": ["namespaces"]},
     "container": {"lacks": ["namespaces", "fuse", "cgroups"]},
 }
+# The space that a storage node keeps free.
+RESERVED_MIB = 136
+
 # The commands that take something away from a machine. `deny.py` handles all other lacks.
 REMOVALS = {
     "fuse": (
@@ -65,10 +68,19 @@ class Cluster(AbstractContextManager):
     delay: the seconds of a round trip to the server. Laptop and workers then have a `link`, which
         counts the traffic. With 0, it only counts.
     homes: the directory below which the laptop has its homes: /home or /tmp.
+    room: the MiB of files that the storage node can take; None = all of the disk.
     """
 
     def __init__(
-        self, programs, workers=2, cpus=2, rootless=False, lacks=(), delay=None, homes="/home"
+        self,
+        programs,
+        workers=2,
+        cpus=2,
+        rootless=False,
+        lacks=(),
+        delay=None,
+        homes="/home",
+        room=None,
     ):
         self.programs = programs
         self.rootless = rootless
@@ -83,6 +95,8 @@ class Cluster(AbstractContextManager):
 
         try:
             self._start_server()
+            if room:
+                self._limit_storage(room)
             self.laptop = self.add_machine("laptop", parent=homes)
             for number in range(1, workers + 1):
                 self.join(self.add_machine(f"worker{number}"), f"--cpus {cpus}")
@@ -101,6 +115,17 @@ class Cluster(AbstractContextManager):
         )
         init = f"zg server init --address {self.server.address}"
         self.servers = {self.server: self.operator.start("server", init, "ready:")}
+
+    def _limit_storage(self, room):
+        """Moves the storage node's directory to a small disk, and starts the server again."""
+        self.servers[self.server].terminate()
+        self.servers[self.server].wait()
+        self.operator.ok(
+            "set -e; store=/var/lib/ziggurat/server/storage; "
+            f"cp -a $store ~/store; mount -t tmpfs -o size={room + RESERVED_MIB}m disk $store; "
+            "cp -a ~/store/. $store"
+        )
+        self.servers[self.server] = self.operator.start("server-again", "zg server run", "ready:")
 
     def add_servers(self, count):
         """Adds servers, and waits until their masters vote. `servers` has their processes."""

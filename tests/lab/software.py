@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -65,3 +66,12 @@ def copy_venv(venv):
     (packages,) = venv.glob("lib/*/site-packages")
     copy_tree(REPOSITORY / "python/src", packages)
     return venv
+
+
+def conda_environment(prefix, *packages):
+    """Creates an environment with packages of conda-forge, unless it exists, and returns it."""
+    if not (prefix / "complete").exists():
+        create = ["micromamba", "create", "--quiet", "--yes", "--channel", "conda-forge"]
+        subprocess.run([*create, "--prefix", prefix, *packages], check=True)
+        (prefix / "complete").touch()
+    return prefix

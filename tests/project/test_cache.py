@@ -189,7 +189,7 @@ def test_python_depends_on_the_names_beside_its_script_and_on_its_environment(an
         }
     )
     runs = Runs(ann)
-    line = "zg run --cache -- python work.py"
+    line = "zg run --cache --get out -- python work.py"
     runs.expect(1, line)
 
     for count, event, reason in [
@@ -218,7 +218,8 @@ def test_programs_and_files_outside_the_project_count(ann, cluster):
             machine.root.ok(command)
 
     on_workers(
-        "mkdir /var/lib/lab; cd /var/lib/lab; mkdir -p ref index/deep bin; echo 1 | tee ref/g.fa index/a db.1; "
+        "mkdir /var/lib/lab; cd /var/lib/lab; mkdir -p ref index/deep bin; "
+        "echo 1 | tee ref/g.fa index/a db.1; "
         "echo '#!/bin/sh' > bin/theirs; chmod +x bin/theirs; "
         "find ref index bin db.1 -exec touch -d 2020-01-01 {} +"
     )

@@ -115,7 +115,7 @@ def test_each_chunk_gets_the_files_of_its_row(ann):
 
     ann.fails(
         "zg run --param n=1-2 --get m --merge --shell 'echo {n} > same; echo > {n}'",
-        "1/same and 2/same differ",
+        "n=1/same and n=2/same differ",
     )
     ann.ok("ls m", "1\n2\n")
 
@@ -177,11 +177,6 @@ def test_fix_the_script_and_go_on(ann):
     ann.ok("sed -i '2d; s/old/new/' work.sh")
     ann.fails("zg job resubmit first.failed --wait", "--resume", "3 failed")
     ann.ok("zg job ls last | wc -l", "297\n")
-    ann.fails(
-        f"sed s/^150/0/ rows | zg run --resume {command.replace('rows', '-')}",
-        "row 150 is '150 x",
-        "now it is '0 x",
-    )
     ann.fails("zg run --resume --each-line rows -- true", "its command was", "--resume=")
 
     expected = "".join(
@@ -208,3 +203,42 @@ def test_a_resumed_job_names_the_inputs_that_have_changed(ann):
     ann.fails(f"zg run {command}")
     ann.write({"in/a": "100\n", "in/b": "2\n"})
     assert ann.notes(f"zg run --resume {command}", "were made before in/a changed") == "1\n2\n"
+
+
+def test_a_resumed_job_finds_its_rows_by_their_values(ann):
+    script = "--shell 'test -e fixed -o {s} != 2 && echo {k}{s} $(cat fixed 2> /dev/null)'"
+    ann.fails(f"zg run --param k=a,b --param s=1-3 {script}", "failed")
+    ann.ok("zg run -- true; echo again > fixed")
+
+    expected = "a0 again\na1\na2 again\na3\nb0 again\nb1\nb2 again\nb3\n"
+    line = f"zg run -k --resume --param k=a,b --param s=0-3 {script}"
+    assert ann.notes(line, "4 of 8 chunks have finished") == expected
+    ann.fails(f"zg run --resume --param other=1 {script}", "its columns are [k, s]")
+
+    ann.ok("zg run --param s=2-3 --shell 'echo $ZG_CHUNK'")
+    ann.fails("zg run --resume --param s=1-3 --shell 'echo $ZG_CHUNK'", "other numbers")
+
+
+def test_results_are_named_by_their_row(ann):
+    def files(directory):
+        return ann.ok(f"cd {directory}; find . -type f -printf '%P\\n' | LC_ALL=C sort").split()
+
+    ann.ok("zg run --param lr=0.1,a/b --param seed=3,3 --get sweep -- touch r")
+    names = [f"lr={lr}/seed={seed}/r" for lr in ["0.1", "a%2Fb"] for seed in ["3", "3~2"]]
+    assert files("sweep") == names
+    assert [line.split()[-1] for line in ann.ok("zg job ls last").splitlines()] == names
+    ann.ok("zg get 'last/lr=0.1/*' some && zg run --input job:last:all -- ls all")
+    assert files("some") == names[:2] and ann.ok("zg logs last") == "1\n2\n3\n4\n"
+
+    line = "zg run --each-file 'data/*' --get out -- cp {file} copy"
+    for name in ["b", "c", "a"]:
+        ann.write({f"data/{name}": name})
+        ann.ok(line)
+    assert files("out") == [f"data/{name}/copy" for name in "abc"]
+    ann.notes(f"rm data/b; {line}", "no results of job", "data/b/copy")
+    ann.fails(line.replace("out", "."), "data/a, which is a file", "--merge")
+
+    ann.ok(line.replace("out", "'by/{file.name}'"))
+    assert files("by") == ["a/copy", "c/copy"]
+    ann.fails("zg run --param a=1,2 --param b=1,2 --get 'by/{a}' -- true", "would both be in 1")
+    ann.fails("zg run --param a=..,x --get 'by/{a}' -- true", "refused")

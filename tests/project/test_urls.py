@@ -1,6 +1,6 @@
 """URLs on a web server, which counts what it sends.
 
-`../deploy/test_stores.py` tries S3 and HDFS.
+`../test_buckets.py` and `../deploy/test_stores.py` try S3 and HDFS.
 """
 
 import hashlib
@@ -125,27 +125,97 @@ def test_a_transfer_waits_out_an_outage_and_refuses_a_changed_object(ann, origin
     assert code and "cannot reach" in error and "does not exist" not in error, error
 
 
+def test_the_urls_of_a_row_are_files_which_each_worker_fetches_once(ann, origin, cluster):
+    for name in ["one/a", "two/a", "one/b", "two/b"]:
+        origin.files[f"/{name}"] = f"{name}\n".encode()
+    rows = f"s,x,y\na,{origin.url}/one/a,{origin.url}/two/a\nb,local,{origin.url}/two/b\n"
+    origin.files["/sheet.csv"] = rows.encode()
+    ann.write({"local": "local\n"})
+    sheet = f"zg run -k --each-row {origin.url}/sheet.csv"
+
+    line = f"{sheet} --param k=1-6 --input {{x}} --input {{y}} -- cat {{x}} {{y}}"
+    ann.ok(line, "one/a\ntwo/a\n" * 6 + "local\ntwo/b\n" * 6)
+    assert 1 <= origin.downloads["/two/a"] <= len(cluster.workers)
+
+    dry = f"zg run --dry-run --param x={origin.url}/one/a --input {{x}} -- cat {{x}}"
+    ann.ok(dry, "cat one/a\n")
+
+    for options, expected in [
+        (f"--input '{origin.url}/one/{{s}}' -- cat {{s}}", "one/a\none/b\n"),
+        (f"--input '{origin.url}/one/{{s}}:in/f' -- cat in/f", "one/a\none/b\n"),
+        ("--input {y}:f --no-input --shell 'echo {y}; cat $ZG_PARAM_y'", "f\ntwo/a\nf\ntwo/b\n"),
+        ("--input {y} --cwd /tmp -- cat {y}", "two/a\ntwo/b\n"),
+        ("--stdin {y} -- cat", "two/a\ntwo/b\n"),
+    ]:
+        ann.ok(f"{sheet} {options}", expected)
+
+    both = f"--input '{origin.url}/one/{{s}}' --input '{origin.url}/two/{{s}}'"
+    ann.fails(f"{sheet} {both} -- true", "would both be at a")
+    ann.fails(f"{sheet} --input '{origin.url}/none/{{s}}' -- true", "/none/a does not exist")
+
+
+def test_a_download_resumes_at_its_last_byte_and_may_come_in_chunks(ann, origin):
+    content = origin.files["/f"] = os.urandom(1 << 20)
+    starts = []
+
+    def send_a_part(handler):
+        start = int((handler.headers["Range"] or "bytes=0-")[6:-1])
+        starts.append(start)
+        handler.send_response(206)
+        handler.send_header("Content-Range", f"bytes {start}-{len(content) - 1}/{len(content)}")
+        handler.send_header("Content-Length", str(len(content) - start))
+        handler.send_header("ETag", f'"{hashlib.md5(content).hexdigest()}"')
+        handler.end_headers()
+        handler.wfile.write(content[start:][:100_000])
+        return True
+
+    origin.interfere = send_a_part
+    expected = f"{hashlib.md5(content).hexdigest()}  f\n"
+    line = f"zg run --cache --each-file {origin.url}/f -- md5sum f"
+    assert ann.run(line)[:2] == (0, expected)
+    assert starts == sorted(set(starts)) and len(starts) == 11, starts
+    assert "cannot reach" not in ann.run(line).error
+
+    def send_chunks(handler):
+        handler.protocol_version = "HTTP/1.1"
+        handler.send_response(200)
+        handler.send_header("Transfer-Encoding", "chunked")
+        handler.end_headers()
+        handler.wfile.write(b"%x\r\n%s\r\n0\r\n\r\n" % (len(content), content))
+        return True
+
+    origin.has_etags = False
+    origin.interfere = send_chunks
+    for option in ["--input", "--each-file"]:
+        ann.ok(f"zg run {option} {origin.url}/f -- md5sum f", expected)
+
+
+def test_a_job_whose_object_was_overwritten_can_be_resumed(ann, origin):
+    origin.files |= {"/a": b"a\n", "/b": b"old\n"}
+    options = f"--param x=a,b --input '{origin.url}/{{x}}' -- cat {{x}}"
+    ann.ok(f"zg submit --hold {options}")
+    origin.files["/b"] = b"new\n"
+    ann.fails("zg job release last; zg wait last", "has changed since it was listed")
+
+    origin.files["/a"] = b"too\n"
+    assert ann.notes(f"zg run -k --resume {options}", "/a changed") == "a\nnew\n"
+
+
 def test_a_url_is_never_taken_for_a_local_path(ann):
     ann.write({"s3:/b/k": "local\n"})
     before = ann.files()
     ann.ok("zg run --no-input -- touch o")
 
     for line in [
-        "run --get s3://b/out -- true",
-        "job get last s3://b/out",
         "run --output s3://b/o -- true",
         "run --stdout s3://b/o -- true",
     ]:
-        ann.fails(f"zg {line}", "URL", "--put")
+        ann.fails(f"zg {line}", "URL", "--get")
     for line in [
-        "run --stdin s3://b/k -- cat",
-        "run --each-line s3://b/k -- true",
-        "run --each-row s3://b/k -- true",
         "file put s3://b/k",
         "run --software s3://b -- true",
         "run --cwd s3://b -- true",
         "submit --file s3://b/k",
-        "run --param x=k --input 's3://b/{x}' -- true",
     ]:
         ann.fails(f"zg {line}", "URL")
 
@@ -153,6 +223,6 @@ def test_a_url_is_never_taken_for_a_local_path(ann):
         "zg run --input https://ann:sesame@b/k -- true", "cannot contain a user or a password"
     )
     ann.fails("zg run --input gs://b/k -- true", "must begin with s3://")
-    ann.fails("zg run --put https://b/k -- true", "must begin with s3://")
-    ann.fails("zg run --put out -- true", "must begin with s3://")
+    ann.fails("zg run --get https://b/k -- true", "must begin with s3://")
+    ann.fails("AWS_ENDPOINT_URL=http://ours zg run --input s3://b/k -- true", "zg store add s3://b")
     assert ann.files() == before

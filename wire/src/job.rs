@@ -9,6 +9,7 @@ mod addition;
 mod cache;
 mod checkup;
 mod fit;
+mod naming;
 mod placeholder;
 mod project;
 mod rule;
@@ -20,6 +21,7 @@ pub use addition::{JobAdditions, JobCopy, Service, Volume};
 pub use cache::{CacheMark, EARLIER_JOBS_MAX, JobCache};
 pub use checkup::{CHECKUP_CREATED, CHECKUP_INPUT, CHECKUP_INPUT_LENGTH};
 pub use fit::{COPY_HINT, JobDemand, JobShape, Misfit, WAIT_HINT, WorkerFacts, WorkerKind};
+pub use naming::{ResultLayout, split_template};
 pub use placeholder::{
     ChunkValues, PlaceholderError, PlaceholderValues, Substitute, Substitution, TemplateNames,
     check_placeholders, expand, replace, shell_word,
@@ -28,7 +30,7 @@ pub use project::*;
 pub use rule::{SpecError, check_path};
 pub use spec::*;
 pub use table::*;
-pub use transfer::{OBJECT_SUFFIXES, TRANSFER_NAME, is_url, object_columns};
+pub use transfer::*;
 
 use crate::{DecodeError, FileId, Reader, Record, Writer};
 

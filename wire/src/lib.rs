@@ -52,6 +52,7 @@ pub mod running;
 pub mod secret;
 pub mod segment;
 mod status;
+pub mod store;
 pub mod stream;
 pub mod survey;
 pub mod suspicion;
@@ -86,7 +87,8 @@ pub use refusal::{error_frame, refusal};
 pub use resources::Resources;
 pub use status::{
     Cause, ChunkState, DependencyKind, EntryKind, Executor, FileClass, FilePart, JobState, Keep,
-    KeyKind, NodeState, OutputStream, Role, SandboxLevel, Scope, SignalTarget, StatusState,
+    KeyKind, NodeState, OutputStream, ResultNaming, Role, SandboxLevel, Scope, SignalTarget,
+    StatusState,
 };
 pub use tagged::Record;
 pub use text::{bytes_text, hex, parse_hex};

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use crate::result::Bundle;
-use crate::{DecodeError, FileAddress, Hash, Record};
+use crate::{DecodeError, FileAddress, FileId, Hash, Record};
 
 /// Maximum size of a record, in bytes. A run that has read more is not reused.
 pub const RECORD_SIZE_MAX: usize = 64 << 20;
@@ -36,6 +36,8 @@ pub enum Access {
     ChunkNumber = 5,
     /// The same for `$ZG_CHUNK_COUNT`.
     ChunkCount = 6,
+    /// Only as a miss: the files of the earlier result were dropped.
+    Dropped = 7,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
@@ -72,6 +74,9 @@ pub struct ReadRecord {
     /// True if the run was part of a refresh, which replaces all older results with its key.
     #[bilrost(6)]
     pub is_refresh: bool,
+    /// The `ContentsFile` of the result, if it has one.
+    #[bilrost(7)]
+    pub contents: Option<FileId>,
 }
 
 impl ReadRecord {

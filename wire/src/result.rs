@@ -1,16 +1,18 @@
 //! The result of a chunk, and where its outputs are stored.
 
+use std::sync::Arc;
+
 use crate::encoding::{Encoding, encode_fields};
 use crate::job::CacheMark;
 use crate::tree::EntryTime;
 use crate::{
     Cause, DecodeError, EntryKind, Executor, FileAddress, FileId, Hash, OutputStream, Reader,
-    SandboxLevel, WallTime, Writer,
+    Record, SandboxLevel, WallTime, Writer,
 };
 
 encode_fields! {
     Bundle: file_index, offset, index_length, stdout_length, stderr_length, outputs_length, ..Self::default();
-    OutputEntry: name, kind, length, hash, mode, modified_ns, target, holes;
+    OutputEntry: name, kind, length, hash, mode, modified_ns, target, holes, ..Self::empty();
 }
 
 /// The place of a chunk's outputs in a stored file. A bundle consists of its index, standard
@@ -34,7 +36,7 @@ pub struct Bundle {
     pub stdout_length: u64,
     #[bilrost(6)]
     pub stderr_length: u64,
-    /// Length of all outputs in bytes.
+    /// Length of all outputs in bytes; 0 if they are in a `ContentsFile`.
     #[bilrost(7)]
     pub outputs_length: u64,
     /// Hash by which copies of the chunk are compared; nil unless the job is a copy. It is sent
@@ -85,12 +87,15 @@ impl Bundle {
         &self,
         outputs: &'a [OutputEntry],
     ) -> impl Iterator<Item = (&'a OutputEntry, Option<FileAddress>)> + use<'a> {
-        let mut end = self.offset + self.index_length + self.stdout_length + self.stderr_length;
-        let bundle = *self;
+        let (file, mut end) = match outputs.first().and_then(|it| it.contents.as_ref()) {
+            Some(contents) => (contents.file(), 0),
+            None => (self.file, self.end() - self.outputs_length),
+        };
         outputs.iter().map(move |output| {
             let length = output.stored_length();
             end = end.saturating_add(length);
-            (output, bundle.piece(end - length, length))
+            let piece = Some((end - length, length));
+            (output, (length > 0).then_some(FileAddress { file, piece }))
         })
     }
 
@@ -120,9 +125,83 @@ pub struct OutputEntry {
     pub target: Vec<u8>,
     /// Offset and length of each part of a file that consists of zeros and is not stored.
     pub holes: Vec<(u64, u64)>,
+    /// The same for all outputs of an index; `None` = their bytes are in the bundle.
+    pub contents: Option<Arc<ContentsFile>>,
+}
+
+/// A stored file with only the bytes of one chunk's outputs, which a full storage node may drop once
+/// they are written to a store. The file of the bundle lists it as its part.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ContentsFile {
+    #[bilrost(1)]
+    pub hash: Hash,
+    #[bilrost(2)]
+    pub length: u64,
+    /// See `JobOutputs::destination`.
+    #[bilrost(3)]
+    pub destination: String,
+}
+
+impl ContentsFile {
+    pub fn file(&self) -> FileId {
+        FileId::of(self.hash)
+    }
+
+    /// Why the file is missing, for people.
+    pub fn dropped_text(&self) -> String {
+        format!(
+            "storage was full, and has dropped these results after they were written to {}. Read them there",
+            self.destination
+        )
+    }
 }
 
 impl OutputEntry {
+    /// An empty file without a name.
+    pub fn empty() -> Self {
+        Self {
+            name: Vec::new(),
+            kind: EntryKind::File,
+            length: 0,
+            hash: Hash::NIL,
+            mode: 0,
+            modified_ns: 0,
+            target: Vec::new(),
+            holes: Vec::new(),
+            contents: None,
+        }
+    }
+
+    /// The name that a link leads to among the outputs of its chunk, which `find` looks up. `None`
+    /// if it leaves them, or never ends.
+    pub fn follow<'a>(&'a self, find: impl Fn(&[u8]) -> Option<&'a Self>) -> Option<Vec<u8>> {
+        const LINKS_MAX: usize = 16;
+
+        let mut link = self;
+        for _ in 0..LINKS_MAX {
+            if link.target.starts_with(b"/") {
+                return None;
+            }
+
+            let mut names: Vec<&[u8]> = link.name.split(|byte| *byte == b'/').collect();
+            names.pop();
+            for word in link.target.split(|byte| *byte == b'/') {
+                match word {
+                    b"" | b"." => {}
+                    b".." => _ = names.pop()?,
+                    word => names.push(word),
+                }
+            }
+
+            let name = names.join(&b'/');
+            match find(&name).filter(|it| it.kind == EntryKind::Symlink) {
+                Some(next) => link = next,
+                None => return Some(name),
+            }
+        }
+        None
+    }
+
     pub fn modified(&self) -> EntryTime {
         EntryTime::of_nanoseconds(self.modified_ns)
     }
@@ -165,6 +244,9 @@ impl OutputIndex {
         self.outputs.put(&mut to);
         if let Some(stdout) = &self.stdout {
             to.plain(stdout);
+            if let Some(contents) = self.outputs.first().and_then(|it| it.contents.as_ref()) {
+                to.raw(&contents.to_record());
+            }
         }
         to.bytes
     }
@@ -178,6 +260,7 @@ impl OutputIndex {
             holes: Vec::new(),
             mode: 0,
             modified_ns: 0,
+            contents: None,
             ..*output
         };
         Self {
@@ -189,13 +272,18 @@ impl OutputIndex {
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut from = Reader::new(bytes);
-        let outputs = Encoding::take(&mut from)?;
+        let mut outputs: Vec<OutputEntry> = Encoding::take(&mut from)?;
         let stdout = if from.is_empty() {
             None
         } else {
             Some(*from.plain()?)
         };
-        from.end()?;
+        if !from.is_empty() {
+            let contents = Arc::new(ContentsFile::from_record(from.rest())?);
+            for output in &mut outputs {
+                output.contents = Some(contents.clone());
+            }
+        }
         let index = Self { outputs, stdout };
         index
             .outputs

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::limit::{KIB, NAME_SIZE_MAX};
-use crate::{ChunkRange, NodeId, WallTime, choice_record};
+use crate::{ChunkRange, NodeId, WallTime, choice_record, store};
 
 /// Maximum size of a value, in bytes.
 pub const VALUE_SIZE_MAX: usize = 32 * KIB;
@@ -115,6 +115,9 @@ pub fn check_variable_name(name: &str) -> Result<(), String> {
 
 /// Checks the name of any secret.
 pub fn check_secret_name(name: &str) -> Result<(), String> {
+    if let Some(prefix) = name.strip_prefix(store::SECRET_PREFIX) {
+        return store::check_prefix(prefix);
+    }
     let Some(host) = name.strip_prefix(REGISTRY_PREFIX) else {
         return check_variable_name(name);
     };

@@ -117,6 +117,19 @@ numbered!(
 );
 
 numbered!(
+    /// What the directory of a chunk's results is named after: its number, the columns of its row, or the file that is
+    /// its only cell.
+    ResultNaming: u8 { Numbers = 0 "numbers", Columns = 1 "columns", File = 2 "file" }
+);
+
+#[expect(clippy::derivable_impls, reason = "`numbered!` defines the enum")]
+impl Default for ResultNaming {
+    fn default() -> Self {
+        Self::Numbers
+    }
+}
+
+numbered!(
     /// The outputs kept from unsuccessful runs: all, only standard output and error, or none.
     Keep: u8 { All = 0 "all", Streams = 1 "streams", None = 2 "none" }
 );
@@ -165,7 +178,7 @@ numbered!(
 
 numbered!(
     /// What a stored file was stored as. A tree describes a directory, and a segment holds records of the masters.
-    FileClass: u8 { Input = 0 "input", Result = 1 "result", Temp = 2 "temp", Tree = 3 "tree", Segment = 4 "segment" }
+    FileClass: u8 { Input = 0 "input", Result = 1 "result", Temp = 2 "temp", Tree = 3 "tree", Segment = 4 "segment", Contents = 5 "contents" }
 );
 
 #[expect(clippy::derivable_impls, reason = "`numbered!` defines the enum")]

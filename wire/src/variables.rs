@@ -41,6 +41,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("NO_COLOR", "Turns colors off."),
     ]),
     ("Read by transfers", &[
+        ("ZG_STORES", "The settings of the job's [stores](../urls.md#stores). The worker sets it."),
         ("ZG_TRANSFER_TIMEOUT", "Seconds for which a [transfer](../urls.md) waits for a store that does not answer; 300 by default."),
     ]),
     ("Read by nodes", &[

@@ -12,10 +12,11 @@ use std::sync::{Arc, Mutex, mpsc};
 use content::{ComposeTree, Expected, Hasher, NeededData, PlacedResult, Wanted, compose_tree};
 use wire::array_results::ArrayResults;
 use wire::limit::BLOCK_SIZE;
-use wire::result::{Bundle, OutputEntry, OutputIndex};
+use wire::result::{Bundle, ContentsFile, OutputEntry, OutputIndex};
 use wire::segment::Segment;
 use wire::{ChunkRange, DecodeError, Duration, EntryKind, FileAddress, FileId, Hash};
 
+use crate::core::Disturbance;
 use crate::lock;
 use crate::supply::{CachePin, FileCache, InputError, Supplier};
 
@@ -122,6 +123,7 @@ impl Listing {
             }
         }
 
+        check_contents(found.iter().map(|(_, entry, _)| entry), from)?;
         let bytes = compose(&found, from)?;
         let sparse = found
             .into_iter()
@@ -181,32 +183,45 @@ fn is_inside((entry, _): &(&OutputEntry, Option<FileAddress>)) -> bool {
     !wire::view::is_outside_result(&entry.name)
 }
 
-/// Lists the outputs of a chunk.
-pub fn outputs_of(bundle: &Bundle, from: &StoredReader<'_>) -> Result<Vec<Placed>, InputError> {
-    outputs_of_all(std::slice::from_ref(bundle), from)
-}
-
-/// Lists the outputs of several chunks, whose indexes are fetched in parallel.
-pub fn outputs_of_all(
+/// Lists the outputs of each of these chunks. Their indexes are fetched in parallel.
+pub fn outputs_of_each(
     bundles: &[Bundle],
     from: &StoredReader<'_>,
-) -> Result<Vec<Placed>, InputError> {
-    let (bundles, addresses): (Vec<&Bundle>, Vec<FileAddress>) = bundles
-        .iter()
-        .filter_map(|bundle| Some((bundle, bundle.index()?)))
-        .unzip();
+) -> Result<Vec<Vec<Placed>>, InputError> {
+    let addresses: Vec<FileAddress> = bundles.iter().filter_map(Bundle::index).collect();
+    let mut indexes = from.read_all(&addresses)?.into_iter();
 
-    let mut outputs = Vec::new();
-    for (bundle, index) in bundles.into_iter().zip(from.read_all(&addresses)?) {
-        let index = OutputIndex::decode(&index)?;
-        outputs.extend(
-            bundle
-                .places(&index.outputs)
-                .filter(is_inside)
-                .map(|(entry, place)| (entry.name.clone(), entry.clone(), place)),
-        );
+    let mut all = Vec::new();
+    for bundle in bundles {
+        let index = bundle.index().and_then(|_| indexes.next());
+        let index = index.map(|it| OutputIndex::decode(&it)).transpose()?;
+        let outputs = index.map_or(Vec::new(), |index| index.outputs);
+
+        let places = bundle.places(&outputs).filter(is_inside);
+        let placed = places.map(|(entry, place)| (entry.name.clone(), entry.clone(), place));
+        all.push(placed.collect());
     }
-    Ok(outputs)
+    Ok(all)
+}
+
+/// Fails if storage has dropped the contents of one of these results.
+pub fn check_contents<'a>(
+    entries: impl Iterator<Item = &'a OutputEntry>,
+    from: &StoredReader<'_>,
+) -> Result<(), InputError> {
+    let contents = entries.filter_map(|entry| entry.contents.as_ref());
+    for (file, contents) in BTreeMap::from_iter(contents.map(|it| (it.file(), it))) {
+        from.describe(file).map_err(|error| match error.kind {
+            Disturbance::InputMissing => contents.dropped_text().into(),
+            Disturbance::Temporary | Disturbance::Unanswered => error,
+        })?;
+    }
+    Ok(())
+}
+
+/// A number for writing a file to the cache that no other writer has.
+pub fn cache_upload_number() -> u64 {
+    RESTORED.fetch_add(1, Ordering::Relaxed)
 }
 
 /// Builds a tree of these results. Sparse results must already be in the cache, or be restored when
@@ -218,11 +233,15 @@ pub fn compose(found: &[Placed], from: &StoredReader<'_>) -> Result<Vec<u8>, Inp
         place: *place,
     });
     let placed: Vec<PlacedResult<'_>> = placed.collect();
+    let contents = found
+        .iter()
+        .filter_map(|(_, entry, _)| entry.contents.as_deref());
     Ok(compose_tree(
         &placed,
         &mut WorkerComposer {
             from,
             results: &placed,
+            contents: contents.map(|it| (it.file(), it)).collect(),
         },
     )?
     .0)
@@ -255,7 +274,7 @@ pub fn restore(
     if is_cached {
         read_with_holes(entry, place, from, |_, _| Ok(()))?;
     } else {
-        let upload = RESTORED.fetch_add(1, Ordering::Relaxed);
+        let upload = cache_upload_number();
         store.begin(upload, None)?;
         let restored = read_with_holes(entry, place, from, |at, bytes| {
             Ok(store.write(upload, at, bytes).map(drop)?)
@@ -318,32 +337,29 @@ fn read_with_holes(
 }
 
 fn directory(modified_ns: u64) -> OutputEntry {
-    let target = Vec::new();
-    let holes = Vec::new();
-    let kind = EntryKind::Directory;
-    let mode = 0o755;
     OutputEntry {
-        name: Vec::new(),
-        kind,
-        length: 0,
-        hash: Hash::NIL,
-        mode,
+        kind: EntryKind::Directory,
+        mode: 0o755,
         modified_ns,
-        target,
-        holes,
+        ..OutputEntry::empty()
     }
 }
 
 struct WorkerComposer<'a> {
     from: &'a StoredReader<'a>,
     results: &'a [PlacedResult<'a>],
+    /// These describe themselves, even if they were dropped.
+    contents: BTreeMap<FileId, &'a ContentsFile>,
 }
 
 impl ComposeTree for WorkerComposer<'_> {
     type Error = InputError;
 
     fn describe(&mut self, file: FileId) -> Result<Option<(Hash, u64)>, InputError> {
-        self.from.describe(file).map(Some)
+        match self.contents.get(&file) {
+            Some(contents) => Ok(Some((contents.hash, contents.length))),
+            None => self.from.describe(file).map(Some),
+        }
     }
 
     /// Stores nothing: `Listing::restore` rebuilds a sparse result in the cache when a program

@@ -419,6 +419,7 @@ impl Shell {
                         is_refused: false,
                     }];
                     self.step_once(Event::Uploaded {
+                        contents: None,
                         file: None,
                         parcels: &parcels,
                     })?;

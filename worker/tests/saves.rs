@@ -14,6 +14,7 @@ fn stored(worker: &mut scenario::Scenario, save: u64) -> Vec<String> {
         is_refused: false,
     }];
     worker.step(Event::Uploaded {
+        contents: None,
         file: Some(&a_file()),
         parcels: &parcels,
     })
@@ -87,6 +88,7 @@ fn a_save_without_new_output_is_dropped() {
     }];
     assert_eq!(
         worker.step(Event::Uploaded {
+            contents: None,
             file: None,
             parcels: &parcels
         }),

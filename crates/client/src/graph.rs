@@ -28,6 +28,9 @@ pub struct Resumption {
     /// The chunks that run; `None` = all that have not finished. The other unfinished ones are
     /// canceled.
     pub only: Option<ChunkSet>,
+    /// For the index of each earlier chunk that the job has too, its new index. `None` = both jobs
+    /// have the same chunks.
+    pub moved: Option<BTreeMap<u32, u32>>,
 }
 
 impl GraphDraft {

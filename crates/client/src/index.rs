@@ -170,6 +170,17 @@ impl ResultDirectories {
         }
     }
 
+    /// Creates a directory for results, unless it exists.
+    pub fn make(path: &Path) -> io::Result<()> {
+        if !path.exists() {
+            fs::create_dir_all(path)?;
+            let mut made = Self::open();
+            made.insert(path);
+            made.save();
+        }
+        Ok(())
+    }
+
     pub fn save(&mut self) {
         self.0.save();
     }

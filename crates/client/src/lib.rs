@@ -70,8 +70,8 @@ pub use read::ReadList;
 pub use request::JobRequest;
 pub use rerun::Rerun;
 pub use results::{
-    Destination, Fetched, RemainsChoice, ResultEntry, ResultPages, ResultSelector, directory_name,
-    directory_of,
+    Destination, Fetched, RemainsChoice, ResultDirectoryNames, ResultEntry, ResultPages,
+    ResultSelector, directory_name, directory_of,
 };
 pub use resume::NotResumable;
 pub use selector::{ChunkSelector, JobSelector, Selector, array_text, split_job};

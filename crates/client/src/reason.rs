@@ -109,6 +109,9 @@ impl Connection {
         if let Some(reason) = self.question_reason(job)?.or_else(|| logged_reason(job)) {
             return Ok(Some(reason));
         }
+        if let Some(reason) = room_reason(job) {
+            return Ok(Some(reason));
+        }
         if job.state.is_terminal() || job.counts.waiting == job.blocked {
             return Ok(None);
         }
@@ -307,6 +310,15 @@ fn abort_reason(job: &JobRecord) -> Option<WaitReason> {
         return Some(WaitReason::new("max_fails", text));
     }
     None
+}
+
+/// Returns a reason if chunks have run, and storage may have no room for their results.
+fn room_reason(job: &JobRecord) -> Option<WaitReason> {
+    let has_begun = job.started_at.is_some() || job.counts.running > 0;
+    let may_wait = job.stored.is_some() && has_begun && !job.state.is_terminal();
+
+    let text = "a storage node is full, so results wait for room on their workers. For the largest jobs: zg doctor";
+    may_wait.then(|| WaitReason::new("storage_full", text))
 }
 
 /// Returns a reason if the job's own options keep it from starting.

@@ -38,8 +38,8 @@ pub use referents::{ParentJob, ParentRows, Referents};
 pub use table::{TABLE, TableSource, TableSources, split_column};
 pub use value::{
     AccountName, After, Array, Begin, Causes, Count, Cpus, Delay, GpuAmount, Interval, JobPriority,
-    Kept, MemoryLimit, OutputPattern, PoolAmount, ProgramBytes, Signal, Tag, Text, Umask, Variable,
-    signal_number,
+    Kept, MemoryLimit, OutputPattern, PoolAmount, ProgramBytes, ResultNames, Signal, Tag, Text,
+    Umask, Variable, signal_number,
 };
 
 // The headings of `--help`.
@@ -87,6 +87,26 @@ pub struct JobRequest {
     /// With cache: the same for $ZG_CHUNK_COUNT, so that results are reused in a longer array
     #[arg(skip)]
     pub ignores_chunk_count: bool,
+    /// What the directories of results are named after: numbers, columns, or the file that is a row's
+    /// only cell [default: columns if the job has a table]
+    #[arg(skip)]
+    pub result_names: Option<ResultNames>,
+    /// Prefixes of your stores whose settings the job's transfers get; zg derives them from its URLs
+    #[arg(skip)]
+    #[serde(deserialize_with = "value::list")]
+    pub stores: Vec<String>,
+    /// URL to which a transfer writes the results, after which a full storage node may drop them; zg
+    /// sets it for --get URL
+    #[arg(skip)]
+    pub destination: Option<String>,
+    /// In a file: the value of --get for this job
+    #[arg(skip)]
+    #[schemars(skip)]
+    pub get: Option<Text>,
+    /// In a file: --merge for this job
+    #[arg(skip)]
+    #[schemars(skip)]
+    pub merge: bool,
     /// A chunk that reads its standard input fails. zg sets it if it has input that it cannot pass on
     #[arg(skip)]
     pub withholds_stdin: bool,
@@ -108,7 +128,8 @@ pub struct JobRequest {
     /// can be run. A path with a column, such as 'reads/{sample}.fq', names the file of each chunk.
     ///
     /// SRC may be a URL: s3://BUCKET/PREFIX, hdfs://HOST:PORT/PATH, or https:// for one file. Its
-    /// objects are imported once, and again only when they have changed.
+    /// objects are imported once, and again only when they have changed. With a column, each chunk's
+    /// worker fetches its own, and a cell that is such a URL stands for the file.
     ///
     /// job:JOB, job:JOB.CHUNK and job:JOB/PATH select results of another job, as listed by
     /// `zg job ls`. If DST is `.`, the results are placed directly in the working directory. A
@@ -193,8 +214,7 @@ pub struct JobRequest {
     pub env_all: bool,
     /// Set the variable NAME to your secret of that name; see `zg secret set`
     ///
-    /// The job holds only the name. Transfers from and to URLs get those that begin with AWS_ or
-    /// HADOOP_.
+    /// The job holds only the name. For the keys of S3, see `zg store add`.
     #[arg(long, value_name = "NAME", help_heading = COMMAND)]
     #[serde(deserialize_with = "value::list")]
     pub secret: Vec<String>,

@@ -40,6 +40,7 @@ impl Connection {
             Rerun::Repair(chunks) if self.can_resume(job, &first)?.is_ok() => {
                 let only = Some(chunks.iter().copied().map(ChunkRange::one).collect());
                 resumed.push(Resumption {
+                    moved: None,
                     job: first.job,
                     earlier: job.clone(),
                     only,
@@ -77,6 +78,7 @@ impl Connection {
             let draft = self.dependent_again(&dependent, &jobs)?;
             if !resumed.is_empty() && self.can_resume(&dependent, &draft)?.is_ok() {
                 resumed.push(Resumption {
+                    moved: None,
                     job: draft.job,
                     earlier: dependent.clone(),
                     only: None,

@@ -8,9 +8,11 @@
 mod destination;
 mod fetch;
 mod listing;
+mod names;
 mod selector;
 
 pub use destination::Destination;
 pub use fetch::Fetched;
 pub use listing::{RemainsChoice, ResultEntry, ResultPages, directory_name, directory_of};
+pub use names::ResultDirectoryNames;
 pub use selector::ResultSelector;

@@ -3,9 +3,11 @@
 //! Such a job is submitted held, adopts the earlier results, and is then released. If the client
 //! stops in between, the job stays held: it never runs with some of the results.
 
+use std::collections::BTreeMap;
+
 use wire::change::JobStep;
 use wire::limit::RESULTS_MAX;
-use wire::record::JobRecord;
+use wire::record::{ChunkRecord, JobRecord};
 use wire::segment::Segment;
 use wire::{AdoptResults, ArraySpec, ChunkRange, ChunkSet, ChunkState, FixedPart};
 
@@ -87,11 +89,11 @@ impl Connection {
     }
 
     fn adopt(&mut self, resumed: &Resumption) -> Result<(), ClientError> {
-        let sender = self.cluster.node;
         let earlier = &resumed.earlier;
 
         let mut next = 0;
         let mut skipped = ChunkSet::new();
+        let mut waiting = BTreeMap::new();
         while u64::from(next) < earlier.counts.total() {
             let records = self.chunks_from(earlier.job, next, RESULTS_MAX as u32)?;
             let missing = || {
@@ -115,23 +117,53 @@ impl Connection {
                 }
             }
 
-            let body = Segment {
-                job: earlier.job,
-                records,
+            match &resumed.moved {
+                Some(moved) => waiting.extend(records.into_iter().filter_map(|record| {
+                    let chunk = *moved.get(&record.chunk)?;
+                    Some((chunk, ChunkRecord { chunk, ..record }))
+                })),
+                None => self.send_records(resumed, records)?,
             }
-            .encode();
-            let job_uuid = resumed.job;
-            self.commit(|request| {
-                AdoptResults {
-                    request,
-                    job_uuid,
-                    ..AdoptResults::DEFAULT
-                }
-                .frame(sender, &body)
-            })?;
+        }
+
+        // A request has neighbouring chunks. Those that are not finished are ignored.
+        while let Some((&first, _)) = waiting.first_key_value() {
+            let rest = waiting.split_off(&first.saturating_add(RESULTS_MAX as u32));
+            let page = std::mem::replace(&mut waiting, rest);
+            let (&last, sample) = page.last_key_value().expect("it has the first");
+
+            let filler = |chunk| ChunkRecord {
+                chunk,
+                state: ChunkState::Canceled,
+                result: None,
+                ..sample.clone()
+            };
+            let records =
+                (first..=last).map(|it| page.get(&it).cloned().unwrap_or_else(|| filler(it)));
+            self.send_records(resumed, records.collect())?;
         }
 
         let skipped: Vec<_> = skipped.ranges().map(|range| (resumed.job, range)).collect();
         self.cancel_each(&skipped).map(drop)
+    }
+
+    fn send_records(
+        &mut self,
+        resumed: &Resumption,
+        records: Vec<ChunkRecord>,
+    ) -> Result<(), ClientError> {
+        let sender = self.cluster.node;
+        let job = resumed.earlier.job;
+        let body = Segment { job, records }.encode();
+
+        self.commit(|request| {
+            let fixed = AdoptResults {
+                request,
+                job_uuid: resumed.job,
+                ..AdoptResults::DEFAULT
+            };
+            fixed.frame(sender, &body)
+        })?;
+        Ok(())
     }
 }

@@ -80,7 +80,7 @@ impl SentFiles {
 
     /// The paths of the files and directories of the chunk with this index, as they were typed.
     /// Each comes with the input that names it.
-    fn paths_of_chunk(&self, index: u32) -> Result<Vec<(PathBuf, &ChunkInput)>, ClientError> {
+    pub fn paths_of_chunk(&self, index: u32) -> Result<Vec<(PathBuf, &ChunkInput)>, ClientError> {
         let chunk = self.spec.array.number(index);
         let values = ChunkValues {
             row: &self.table.row(chunk)?,

@@ -1,9 +1,11 @@
 //! The table of a job with all its stored factors, so that any row can be looked up.
 
-use wire::job::{FactorRows, JobSpec, JobTable, TableFactor, TableRow, piece_of};
+use wire::job::{
+    FactorRows, JobSpec, JobTable, OBJECTS_PATH, ObjectList, TableFactor, TableRow, piece_of,
+};
 use wire::record::JobRecord;
 use wire::tree::Tree;
-use wire::{ErrorCode, FileAddress};
+use wire::{ErrorCode, FileAddress, Record};
 
 use crate::{ClientError, Connection, JobDraft};
 
@@ -45,6 +47,16 @@ impl Connection {
             draft.spec.inputs.files[position].file_length,
         )
         .map(Some)
+    }
+
+    /// Reads what the URLs of a job's rows named. Empty if it has none.
+    pub fn object_list(&mut self, draft: &JobDraft) -> Result<ObjectList, ClientError> {
+        let Some(position) = draft.spec.input_at(OBJECTS_PATH) else {
+            return Ok(ObjectList::default());
+        };
+        let file = draft.inputs[position];
+        let bytes = self.read_bytes(FileAddress { file, piece: None })?;
+        Ok(ObjectList::from_record(&bytes)?)
     }
 
     /// Reads the table of a job whose files are stored.

@@ -501,6 +501,7 @@ fn write_results(
 ) -> Result<(), Problem> {
     let mut pages = ResultPages::new(job, selector, RemainsChoice::Attempt(None))
         .expect("the selected chunk exists");
+    pages.names = connection.directory_names(job)?;
     let failed = |error: io::Error| Problem::internal(error.to_string());
 
     let mut archive = tar::Builder::new(writer);

@@ -1,9 +1,12 @@
 //! Tells an outage, which a transfer waits out, from an error that lasts.
 
+use std::fmt::Display;
 use std::path::Path;
+use std::sync::Once;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
+use wire::store::add_command;
 
 const TIMEOUT_VARIABLE: &str = "ZG_TRANSFER_TIMEOUT";
 
@@ -51,11 +54,22 @@ pub(crate) enum TransferError {
 
 impl TransferError {
     pub(crate) fn usage() -> Self {
-        Self::Lasting("the arguments of this transfer are wrong. Use --input, --each-file or --put with a URL".into())
+        Self::Lasting("the arguments of this transfer are wrong. Use --input, --each-file or --get with a URL".into())
     }
 
     pub(crate) fn local(path: &Path, error: std::io::Error) -> Self {
         Self::Lasting(format!("{}: {error}", path.display()))
+    }
+
+    pub(crate) fn denied(url: &str, why: impl Display) -> Self {
+        let mut text = format!("access to {url} is denied ({why})");
+        if url.starts_with("s3:") {
+            text += &format!(
+                ". To set its endpoint, region and keys: {}",
+                add_command(url)
+            );
+        }
+        Self::Lasting(text)
     }
 
     pub(crate) fn of_store(url: &str, error: object_store::Error) -> Self {
@@ -81,16 +95,8 @@ impl TransferError {
             _ if matches!(error, PermissionDenied { .. } | Unauthenticated { .. })
                 || has(&DENIED) =>
             {
-                let hint = if url.starts_with("s3:") {
-                    ". Pass keys with --secret AWS_ACCESS_KEY_ID --secret AWS_SECRET_ACCESS_KEY"
-                } else {
-                    ""
-                };
-                Self::Lasting(format!("access to {url} is denied ({why}){hint}"))
+                Self::denied(url, why)
             }
-            _ if why.contains("Content-Length") => Self::Lasting(format!(
-                "{url} has no Content-Length, so a broken transfer would not be noticed. Fetch it in your program"
-            )),
             Generic { .. } if !has(&LASTING) => Self::Outage(format!("cannot reach {url}: {why}")),
             _ => Self::Lasting(format!("{url}: {why}")),
         }
@@ -108,9 +114,6 @@ pub(crate) fn check_variables() -> Result<(), TransferError> {
             }
             "SSL_CERT_FILE" | "SSL_CERT_DIR" if !Path::new(&value).exists() => {
                 format!("names {text}, which this worker lacks. Transfers do not get your folder")
-            }
-            _ if name.starts_with("AWS_") && text.contains(char::is_control) => {
-                "contains a control character".into()
             }
             _ => continue,
         };
@@ -145,6 +148,9 @@ pub(crate) async fn answer<T>(
 pub(crate) async fn patiently<T>(
     mut attempt: impl AsyncFnMut() -> Result<T, TransferError>,
 ) -> Result<T, TransferError> {
+    // Only the first outage is mentioned.
+    static NOTED: Once = Once::new();
+
     let mut since = None;
     let mut pause = PAUSE_MIN;
     let patience = patience();
@@ -153,10 +159,8 @@ pub(crate) async fn patiently<T>(
             Err(TransferError::Outage(why)) => why,
             done => return done,
         };
-        let since = since.get_or_insert_with(|| {
-            eprintln!("zg: {why}; trying again for {} s", patience.as_secs());
-            tokio::time::Instant::now()
-        });
+        NOTED.call_once(|| eprintln!("zg: {why}; trying again for {} s", patience.as_secs()));
+        let since = since.get_or_insert_with(tokio::time::Instant::now);
         if since.elapsed() >= patience {
             return Err(TransferError::Outage(why));
         }

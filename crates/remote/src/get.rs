@@ -1,117 +1,144 @@
-//! Fetches one version of an object. It is an error if the store has another one, or gets one
-//! meanwhile.
+//! Fetches one version of an object, and resumes at the last byte after an outage. It is an error if
+//! the store has another version, or gets one meanwhile.
 
-use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::Path;
 use std::time::SystemTime;
 
-use object_store::{GetOptions, ObjectMeta};
+use content::Hasher;
 use tokio_stream::StreamExt;
+use wire::job::UNVERSIONED;
 
 use crate::error::{TransferError, answer, patiently};
-use crate::store::{RemoteStore, Scheme, version_of};
-use crate::{number, text};
+use crate::store::{Location, ObjectFacts, RemoteStore};
 
-/// `zg` gives an object without an ETag a version with this prefix, and a new one for each listing.
-const UNVERSIONED: &str = "none:";
-
-pub(crate) struct WantedObject<'a> {
-    /// The file to write.
-    path: &'a Path,
-    url: &'a str,
-    version: Option<&'a str>,
-    /// Bytes.
-    size: u64,
+pub(crate) struct WantedObject {
+    location: Location,
+    facts: ObjectFacts,
 }
 
-impl<'a> WantedObject<'a> {
-    /// Number of arguments that name an object.
-    pub(crate) const WORDS: usize = 4;
+/// What has been written so far.
+#[derive(Default)]
+struct Progress {
+    length: u64,
+    hasher: Hasher,
+    modified: Option<SystemTime>,
+}
 
-    pub(crate) fn parse(words: &'a [OsString]) -> Result<Self, TransferError> {
-        let [path, url, version, size] = words else {
-            return Err(TransferError::usage());
+impl WantedObject {
+    pub(crate) fn parse(url: &str, version: &str, size: &str) -> Result<Self, TransferError> {
+        let size = (!size.is_empty()).then(|| size.parse()).transpose();
+        let facts = ObjectFacts {
+            version: (!version.starts_with(UNVERSIONED)).then(|| version.to_owned()),
+            size: size.map_err(|_| TransferError::usage())?,
         };
-        let version = Some(text(version)?).filter(|version| !version.starts_with(UNVERSIONED));
-        Ok(Self {
-            path: path.as_ref(),
-            url: text(url)?,
-            version,
-            size: number(size)?,
-        })
+
+        let location = Location::of(url)?;
+        Ok(Self { location, facts })
     }
 
-    /// Writes the file, or leaves none. `modified` is its time; `None` = that of the object.
-    pub(crate) async fn fetch(&self, modified: Option<SystemTime>) -> Result<(), TransferError> {
-        let (store, key) = RemoteStore::open(self.url)?;
-        let key = store.key(key)?;
-        if let Some(directory) = self.path.parent() {
-            fs::create_dir_all(directory)
-                .map_err(|error| TransferError::local(directory, error))?;
+    /// Writes the file at `path`, or leaves none. `-` is standard output.
+    pub(crate) async fn fetch(&self, path: &str) -> Result<(), TransferError> {
+        let path = Path::new(path);
+        let failed = |error| TransferError::local(path, error);
+        if path == Path::new("-") {
+            let mut stdout = io::BufWriter::new(io::stdout().lock());
+            self.copy(&mut stdout).await?;
+            return stdout.flush().map_err(failed);
         }
-        let fetched = patiently(async || self.download(&store, &key, modified).await).await;
-        if fetched.is_err() {
-            // The first error is the one to report.
-            let _ = fs::remove_file(self.path);
-        }
-        fetched
+
+        path.parent()
+            .map_or(Ok(()), fs::create_dir_all)
+            .map_err(failed)?;
+        let mut file = File::create_new(path).map_err(failed)?;
+        // The first error is the one to report.
+        let copied = self.copy(&mut file).await;
+        let modified = copied.inspect_err(|_| drop(fs::remove_file(path)))?;
+
+        let modified = modified.filter(|time| *time > SystemTime::UNIX_EPOCH);
+        modified
+            .map_or(Ok(()), |time| file.set_modified(time))
+            .map_err(failed)
     }
 
-    async fn download(
-        &self,
-        store: &RemoteStore,
-        key: &object_store::path::Path,
-        modified: Option<SystemTime>,
-    ) -> Result<(), TransferError> {
-        let failed = |error| TransferError::local(self.path, error);
-        let options = GetOptions {
-            if_match: self.version.map(str::to_owned),
-            ..GetOptions::default()
-        };
-        let response = answer(self.url, store.objects.get_opts(key, options)).await?;
-        // Some servers ignore the condition.
-        self.check(&response.meta)?;
-        let own_time = SystemTime::from(response.meta.last_modified);
+    /// Returns the time of the object, if its store has one.
+    async fn copy(&self, to: &mut dyn Write) -> Result<Option<SystemTime>, TransferError> {
+        let mut progress = Progress::default();
 
-        // The path may be a link to an input.
-        let _ = fs::remove_file(self.path);
-        let mut file = File::create_new(self.path).map_err(failed)?;
-        let mut pieces = response.into_stream();
-        let mut length = 0;
-        while let Some(piece) = answer(self.url, async { pieces.next().await.transpose() }).await? {
-            file.write_all(&piece).map_err(failed)?;
-            length += piece.len() as u64;
+        // An outage begins anew after each attempt that has got further.
+        let mut attempt = async || {
+            let before = progress.length;
+            match self.download(to, &mut progress).await {
+                Err(TransferError::Outage(_)) if progress.length > before => Ok(false),
+                outcome => outcome.map(|()| true),
+            }
+        };
+        while !patiently(&mut attempt).await? {}
+        Ok(progress.modified)
+    }
+
+    async fn download(&self, to: &mut dyn Write, done: &mut Progress) -> Result<(), TransferError> {
+        let url = self.location.url();
+        let changed = || TransferError::Changed(url.clone());
+
+        // Without a version, only the bytes themselves tell that the object is the same.
+        let version = self.facts.version.as_deref();
+        let last = done.length.saturating_sub(1);
+        let offset = if version.is_some() { last } else { 0 };
+        let mut download = self.location.download(version, offset).await?;
+        self.check(&download.facts)?;
+        done.modified = download.modified;
+        if ![0, offset].contains(&download.offset) {
+            return Err(changed());
+        }
+
+        let mut at = download.offset;
+        let mut repeated = Hasher::default();
+        let pieces = &mut download.pieces;
+        while let Some(piece) = answer(&url, async { pieces.next().await.transpose() }).await? {
+            let (old, new) = piece.split_at((done.length - at).min(piece.len() as u64) as usize);
+            at += piece.len() as u64;
+
+            if version.is_none() && !old.is_empty() {
+                repeated.update(old);
+                if at >= done.length && repeated.finish() != done.hasher.finish() {
+                    return Err(changed());
+                }
+            }
+            to.write_all(new)
+                .map_err(|error| TransferError::local(url.as_ref(), error))?;
+            done.hasher.update(new);
+            done.length += new.len() as u64;
         }
 
         // Only S3 sends one version whatever happens meanwhile. The others send what a file has at
         // that moment.
-        if store.scheme != Scheme::S3 && self.version.is_some() {
-            self.check(&store.describe(key).await?)?;
+        if version.is_some() && !matches!(*self.location.store, RemoteStore::S3 { .. }) {
+            self.check(&self.location.describe().await?)?;
         }
-        if length != self.size {
-            return Err(TransferError::Outage(format!(
-                "{} ended after {length} of {} bytes",
-                self.url, self.size
-            )));
+        match self.facts.size.unwrap_or(done.length) {
+            size if at == size => Ok(()),
+            size if at < size && self.facts.size.is_some() => Err(TransferError::Outage(format!(
+                "{url} ended after {at} of {size} bytes"
+            ))),
+            _ => Err(changed()),
         }
-
-        let time = modified.or(Some(own_time).filter(|time| *time > SystemTime::UNIX_EPOCH));
-        time.map_or(Ok(()), |time| file.set_modified(time))
-            .map_err(failed)
     }
 
-    fn check(&self, found: &ObjectMeta) -> Result<(), TransferError> {
+    fn check(&self, found: &ObjectFacts) -> Result<(), TransferError> {
         // A listing and a response may differ in their quotes.
-        let bare = |version: &str| version.trim_matches('"').to_owned();
-        let is_same = self
-            .version
-            .is_none_or(|version| version_of(found).map(bare) == Some(bare(version)));
-        if is_same && found.size == self.size {
+        let bare = |facts: &ObjectFacts| Some(facts.version.as_ref()?.trim_matches('"').to_owned());
+        let has_version = self.facts.version.is_none() || bare(found) == bare(&self.facts);
+        let has_size = found
+            .size
+            .zip(self.facts.size)
+            .is_none_or(|(one, other)| one == other);
+
+        if has_version && has_size {
             Ok(())
         } else {
-            Err(TransferError::Changed(self.url.into()))
+            Err(TransferError::Changed(self.location.url()))
         }
     }
 }

@@ -1,184 +1,241 @@
-//! Writes the files of a directory as objects. An object appears only when it is complete, and
-//! replaces any other.
+//! Writes results as objects. An object appears only when it is complete, and replaces any other.
+//!
+//! The manifest says that a prefix has all results of one job. So it is deleted before the first
+//! object changes, and written after the last.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use object_store::{MultipartUpload, ObjectStoreExt};
+use content::Hasher;
+use object_store::{
+    Attribute, Attributes, GetOptions, MultipartUpload, ObjectStoreExt, PutPayload,
+};
+use serde::Deserialize;
+use serde_json::json;
+use tokio_stream::StreamExt;
+use wire::job::{MANIFEST_NAME, WRITTEN_LIST_PATH};
 
 use crate::error::{TransferError, answer, patiently};
-use crate::store::{RemoteStore, Scheme};
+use crate::store::{Location, RemoteStore};
 
 /// Larger files are written in parts of at least this size, in bytes.
 const PART_SIZE_MIN: u64 = 8 << 20;
-
 /// The limit of S3.
 const PARTS_MAX: u64 = 10_000;
 
-/// Links to directories are followed, so this also ends a cycle.
-const DEPTH_MAX: usize = 300;
+/// The metadata in which an object of S3 has the hash of its content.
+const HASH_METADATA: &str = "zg-blake3";
 
-/// `width` is the number of digits of the chunk's own directory; 0 = it has none.
-pub(crate) async fn all(directory: &Path, url: &str, width: usize) -> Result<(), TransferError> {
-    let (store, prefix) = RemoteStore::open(url)?;
-    if store.scheme == Scheme::Web {
-        return Err(TransferError::Lasting(format!(
-            "{url}: only s3:// and hdfs:// can be written"
-        )));
-    }
+/// Number of other objects that a warning names.
+const NAMED_MAX: usize = 5;
 
-    let chunk = std::env::var("ZG_CHUNK")
-        .ok()
-        .filter(|_| width > 0)
-        .map(|chunk| format!("{chunk:0>width$}"));
+/// A line of the input `WRITTEN_LIST_PATH`.
+#[derive(Deserialize)]
+struct WrittenFile {
+    /// Below the prefix.
+    path: String,
+    /// Among the inputs.
+    source: String,
+    size: u64,
+    blake3: String,
+}
 
-    let root = directory
-        .canonicalize()
-        .map_err(|error| TransferError::local(directory, error))?;
-    let mut files = Vec::new();
-    find_files(&root, Path::new(""), &mut files)?;
+fn written_files() -> Result<Vec<WrittenFile>, TransferError> {
+    let path = Path::new(WRITTEN_LIST_PATH);
+    let bytes = fs::read(path).map_err(|error| TransferError::local(path, error))?;
 
-    let key_of = |file: &Path| {
-        let name = file
-            .to_str()
-            .ok_or_else(|| refused(file, "its name is not UTF-8"))?;
-        let names = [
-            Some(prefix.trim_matches('/')).filter(|it| !it.is_empty()),
-            chunk.as_deref(),
-            Some(name),
-        ];
-        store.key(&names.into_iter().flatten().collect::<Vec<_>>().join("/"))
-    };
+    let lines = serde_json::Deserializer::from_slice(&bytes).into_iter();
+    let lines: Result<_, _> = lines.collect();
+    lines.map_err(|error| TransferError::local(path, error.into()))
+}
 
-    for file in files {
-        let key = key_of(&file)?;
-        patiently(async || put(&store, &root.join(&file), &key).await)
-            .await
-            .map_err(|error| match error {
-                TransferError::Missing(_) => {
-                    TransferError::Lasting(format!("the bucket of {url} does not exist"))
-                }
-                TransferError::Outage(_)
-                | TransferError::Changed(_)
-                | TransferError::Lasting(_) => error,
-            })?;
+/// Fails unless results can be written below a prefix.
+pub(crate) async fn check(url: &str) -> Result<(), TransferError> {
+    let job = std::env::var("ZG_JOB_ID").unwrap_or_default();
+    let prefix = Location::of(url)?;
+    let probe = prefix.join(&format!("_zg_probe_{job}"));
 
-        if store.scheme == Scheme::Hdfs {
-            let name = file.file_name().expect("it is a file").display();
-            let temporary =
-                (1..).map(|number| file.with_file_name(format!(".{name}.tmp.{number}")));
-            let keys = temporary
-                .filter(|path| !root.join(path).exists())
-                .map(|path| key_of(&path));
-            patiently(async || remove_leftovers(&store, keys.clone()).await).await?;
+    patiently(async || put_bytes(&probe, Vec::new(), Attributes::new()).await).await?;
+    patiently(async || remove(&probe).await).await?;
+    patiently(async || probe.list(false).await).await.map(drop)
+}
+
+pub(crate) async fn all(url: &str) -> Result<(), TransferError> {
+    let prefix = Location::of(url)?;
+    let files = written_files()?;
+    let paths: BTreeSet<&str> = files.iter().map(|file| &*file.path).collect();
+
+    let mut manifest = Some(prefix.join(MANIFEST_NAME));
+    for file in &files {
+        let object = prefix.join(&file.path);
+        if patiently(async || is_equal(&object, file).await).await? {
+            continue;
+        }
+
+        if let Some(manifest) = manifest.take() {
+            patiently(async || remove(&manifest).await).await?;
+        }
+        patiently(async || put(&object, file).await).await?;
+        if let RemoteStore::Hdfs(_) = *prefix.store {
+            patiently(async || remove_leftovers(&prefix, &file.path, &paths).await).await?;
         }
     }
     Ok(())
 }
 
-/// Deletes the objects of `keys` up to the first that is missing.
-///
+pub(crate) async fn manifest(url: &str) -> Result<(), TransferError> {
+    let prefix = Location::of(url)?.join("");
+    let files = written_files()?;
+
+    let listed = patiently(async || prefix.list(true).await).await?;
+    let listed = listed
+        .iter()
+        .filter_map(|it| it.key.strip_prefix(&prefix.key));
+    let mut others: BTreeSet<&str> = listed.filter(|path| *path != MANIFEST_NAME).collect();
+
+    let mut text = String::new();
+    for WrittenFile {
+        path, size, blake3, ..
+    } in &files
+    {
+        if !others.remove(&**path) {
+            return Err(TransferError::Missing(prefix.join(path).url()));
+        }
+        text += &format!(
+            "{}\n",
+            json!({ "path": path, "size": size, "blake3": blake3 })
+        );
+    }
+
+    let manifest = prefix.join(MANIFEST_NAME);
+    patiently(async || put_bytes(&manifest, text.clone().into(), Attributes::new()).await).await?;
+
+    if files.is_empty() {
+        eprintln!(
+            "warning: the job has no result files, so {url} has none. Printed output is not written"
+        );
+    }
+    if !others.is_empty() {
+        let names = Vec::from_iter(others.iter().take(NAMED_MAX).copied()).join(", ");
+        let more = match others.len().saturating_sub(NAMED_MAX) {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        eprintln!("warning: {url} also has objects that are no results of this job: {names}{more}");
+    }
+    Ok(())
+}
+
+/// True if the object has the content of the file, which is not read for that.
+async fn is_equal(object: &Location, file: &WrittenFile) -> Result<bool, TransferError> {
+    let url = object.url();
+    let (objects, path) = object.object()?;
+    let options = GetOptions::new().with_head(true);
+    let found = match answer(&url, objects.get_opts(&path, options)).await {
+        Ok(found) if found.meta.size == file.size => found,
+        Ok(_) | Err(TransferError::Missing(_)) => return Ok(false),
+        Err(error) => return Err(error),
+    };
+
+    if let RemoteStore::S3 { .. } = *object.store {
+        let hash = found
+            .attributes
+            .get(&Attribute::Metadata(HASH_METADATA.into()));
+        return Ok(hash.is_some_and(|hash| **hash == *file.blake3));
+    }
+
+    let mut hasher = Hasher::default();
+    let mut pieces = object.download(None, 0).await?.pieces;
+    while let Some(piece) = answer(&url, async { pieces.next().await.transpose() }).await? {
+        hasher.update(&piece);
+    }
+    Ok(wire::hex(&hasher.finish().0) == file.blake3)
+}
+
+/// Returns false if there is no such object.
+async fn remove(object: &Location) -> Result<bool, TransferError> {
+    let (objects, path) = object.object()?;
+    let removed = match object.describe().await {
+        Ok(_) => answer(&object.url(), objects.delete(&path)).await,
+        Err(error) => Err(error),
+    };
+
+    match removed {
+        Err(TransferError::Missing(_)) => Ok(false),
+        removed => removed.map(|()| true),
+    }
+}
+
 /// The client of HDFS writes to the first free `.NAME.tmp.NUMBER` and renames it. An interrupted
 /// write leaves that file, and a later job would take it for a result.
 async fn remove_leftovers(
-    store: &RemoteStore,
-    keys: impl Iterator<Item = Result<object_store::path::Path, TransferError>>,
+    prefix: &Location,
+    path: &str,
+    results: &BTreeSet<&str>,
 ) -> Result<(), TransferError> {
+    let (directory, name) = path.split_at(path.rfind('/').map_or(0, |at| at + 1));
+    let temporary = (1..).map(|number| format!("{directory}.{name}.tmp.{number}"));
+
     let mut leftovers = Vec::new();
-    for key in keys {
-        let key = key?;
-        match store.describe(&key).await {
-            Ok(_) => leftovers.push(key),
+    for path in temporary.filter(|path| !results.contains(&**path)) {
+        let object = prefix.join(&path);
+        match object.describe().await {
+            Ok(_) => leftovers.push(object),
             Err(TransferError::Missing(_)) => break,
             Err(error) => return Err(error),
         }
     }
+
     // The last goes first: a gap would hide the rest from the next attempt.
-    for key in leftovers.iter().rev() {
-        answer(&store.url_of(key), store.objects.delete(key)).await?;
+    for object in leftovers.iter().rev() {
+        remove(object).await?;
     }
     Ok(())
 }
 
-/// Adds the paths of the files below `root/inner`. Stores have no links, so a link stands for its
-/// target.
-fn find_files(root: &Path, inner: &Path, files: &mut Vec<PathBuf>) -> Result<(), TransferError> {
-    let failed = |error| TransferError::local(inner, error);
-    if inner.components().count() > DEPTH_MAX {
-        return Err(refused(inner, "it is nested too deeply"));
+async fn put(object: &Location, file: &WrittenFile) -> Result<(), TransferError> {
+    let source = Path::new(&file.source);
+    let mut attributes = Attributes::new();
+    if let RemoteStore::S3 { .. } = *object.store {
+        let name = Attribute::Metadata(HASH_METADATA.into());
+        attributes.insert(name, file.blake3.clone().into());
     }
 
-    for entry in fs::read_dir(root.join(inner)).map_err(failed)? {
-        let entry = entry.map_err(failed)?;
-        let path = inner.join(entry.file_name());
-        if entry.file_type().map_err(failed)?.is_symlink() {
-            let target = entry
-                .path()
-                .canonicalize()
-                .ok()
-                .filter(|target| target.starts_with(root));
-            let is_above = |target: &PathBuf| {
-                root.join(inner)
-                    .canonicalize()
-                    .is_ok_and(|it| it.starts_with(target))
-            };
-            if target.is_none_or(|target| is_above(&target)) {
-                return Err(refused(
-                    &path,
-                    "it is a link to something that is not among the results, or to its own directory",
-                ));
-            }
-        }
-
-        if entry.path().is_dir() {
-            find_files(root, &path, files)?;
-        } else {
-            files.push(path);
-        }
-    }
-    Ok(())
-}
-
-fn refused(path: &Path, why: &str) -> TransferError {
-    TransferError::Lasting(format!(
-        "the result '{}' cannot be written as an object: {why}",
-        path.display()
-    ))
-}
-
-async fn put(
-    store: &RemoteStore,
-    path: &Path,
-    key: &object_store::path::Path,
-) -> Result<(), TransferError> {
-    let url = store.url_of(key);
-    let failed = |error| TransferError::local(path, error);
-    let length = path.metadata().map_err(failed)?.len();
-    if length <= PART_SIZE_MIN {
-        return answer(
-            &url,
-            store
-                .objects
-                .put(key, fs::read(path).map_err(failed)?.into()),
-        )
-        .await
-        .map(drop);
+    if file.size <= PART_SIZE_MIN {
+        let bytes = fs::read(source).map_err(|error| TransferError::local(source, error))?;
+        return put_bytes(object, bytes, attributes).await;
     }
 
-    let mut upload = answer(&url, store.objects.put_multipart(key)).await?;
-    let written = put_parts(
-        &mut *upload,
-        &url,
-        path,
-        PART_SIZE_MIN.max(length.div_ceil(PARTS_MAX)),
-    )
-    .await;
+    let url = object.url();
+    let (objects, path) = object.object()?;
+    let mut upload = answer(&url, objects.put_multipart_opts(&path, attributes.into())).await?;
+
+    let size = PART_SIZE_MIN.max(file.size.div_ceil(PARTS_MAX));
+    let written = put_parts(&mut *upload, &url, source, size).await;
     if written.is_err() {
         // The first error is the one to report.
         let _ = answer(&url, upload.abort()).await;
     }
     written
+}
+
+async fn put_bytes(
+    object: &Location,
+    bytes: Vec<u8>,
+    attributes: Attributes,
+) -> Result<(), TransferError> {
+    let url = object.url();
+    let (objects, path) = object.object()?;
+
+    let put = objects.put_opts(&path, PutPayload::from(bytes), attributes.into());
+    match answer(&url, put).await {
+        Err(TransferError::Missing(_)) => Err(TransferError::Lasting(format!(
+            "the bucket of {url} does not exist"
+        ))),
+        written => written.map(drop),
+    }
 }
 
 async fn put_parts(

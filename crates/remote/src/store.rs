@@ -1,107 +1,286 @@
-//! Opens the store of a URL, with the settings in the variables of the job.
+//! Opens the store of a URL, and hides how S3, HDFS and web servers differ in reading.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::env;
 use std::fmt::Display;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::time::SystemTime;
 
 use hdfs_native_object_store::HdfsObjectStoreBuilder;
 use object_store::aws::AmazonS3Builder;
-use object_store::http::HttpBuilder;
 use object_store::path::Path;
-use object_store::{ClientOptions, GetOptions, ObjectMeta, ObjectStore, RetryConfig};
+use object_store::{ClientOptions, GetOptions, GetRange, ObjectMeta, ObjectStore, RetryConfig};
+use tokio_stream::{Stream, StreamExt};
+use wire::store::{STORES_VARIABLE, StoreSettings};
 
 use crate::error::{TransferError, answer};
+use crate::http::{self, Http};
 
-/// If none of these is set, requests to S3 are anonymous. The library would ask the machine's
-/// metadata service.
-const S3_IDENTITIES: [&str; 4] = [
-    "AWS_ACCESS_KEY_ID",
-    "AWS_SECRET_ACCESS_KEY",
-    "AWS_WEB_IDENTITY_TOKEN_FILE",
-    "AWS_SKIP_SIGNATURE",
-];
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Scheme {
-    S3,
-    Hdfs,
-    Web,
+thread_local! {
+    /// The open stores by their bucket or host and their settings, so that connections are reused.
+    static OPEN: RefCell<BTreeMap<String, Rc<RemoteStore>>> = RefCell::default();
 }
 
-pub(crate) struct RemoteStore {
-    pub(crate) scheme: Scheme,
-    pub(crate) objects: Box<dyn ObjectStore>,
-    /// The URL up to its key. On the web, all of it.
+pub(crate) enum RemoteStore {
+    S3 {
+        objects: Box<dyn ObjectStore>,
+        http: Http,
+        bucket: String,
+        settings: StoreSettings,
+    },
+    Hdfs(Box<dyn ObjectStore>),
+    Web(Http),
+}
+
+/// An object or a prefix in its store.
+#[derive(Clone)]
+pub(crate) struct Location {
+    pub(crate) store: Rc<RemoteStore>,
+    /// The URL up to the key.
     base: String,
+    /// As it is written, without decoding `%`.
+    pub(crate) key: String,
 }
 
-impl RemoteStore {
-    /// Returns the store, and the rest of the URL. A key is taken as it is written, without
-    /// decoding `%`.
-    pub(crate) fn open(url: &str) -> Result<(Self, &str), TransferError> {
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ObjectFacts {
+    /// The ETag. `None` if there is only a weak one, which different contents may share.
+    pub(crate) version: Option<String>,
+    /// Bytes; `None` = the server does not say.
+    pub(crate) size: Option<u64>,
+}
+
+pub(crate) struct ListedKey {
+    pub(crate) key: String,
+    pub(crate) facts: ObjectFacts,
+}
+
+/// An object that is being sent.
+pub(crate) struct Download {
+    pub(crate) facts: ObjectFacts,
+    pub(crate) modified: Option<SystemTime>,
+    /// The offset of the first byte, which is 0 if the server ignores ranges.
+    pub(crate) offset: u64,
+    pub(crate) pieces: Pin<Box<dyn Stream<Item = object_store::Result<Vec<u8>>>>>,
+}
+
+impl ObjectFacts {
+    pub(crate) fn new(tag: Option<String>, size: Option<u64>) -> Self {
+        let version = tag.filter(|tag| !tag.is_empty() && !tag.starts_with("W/"));
+        Self { version, size }
+    }
+
+    fn of(object: &ObjectMeta) -> Self {
+        Self::new(object.e_tag.clone(), Some(object.size))
+    }
+}
+
+impl Location {
+    pub(crate) fn of(url: &str) -> Result<Self, TransferError> {
         let (scheme, rest) = url.split_once("://").ok_or_else(TransferError::usage)?;
         let (host, key) = rest.split_once('/').unwrap_or((rest, ""));
         let base = format!("{scheme}://{host}/");
 
-        let (scheme, objects, base, key) = match scheme {
-            "s3" => (Scheme::S3, open_s3(url, host)?, base, key),
-            "hdfs" => (Scheme::Hdfs, open_hdfs(url, host)?, base, key),
-            "http" | "https" => (Scheme::Web, open_web(url)?, url.to_owned(), ""),
-            _ => {
-                let why = "only s3://, hdfs://, https:// and http:// are supported";
-                return Err(unusable(url, why));
-            }
+        // The transfers of 0.1.0 have the variables themselves.
+        let stores = env::var(STORES_VARIABLE).unwrap_or_default();
+        let settings = StoreSettings::for_url(&stores, url)
+            .unwrap_or_else(|| StoreSettings::from_variables(|name| env::var(name).ok()));
+
+        let name = format!("{base}{}", settings.to_text());
+        let store = match OPEN.with_borrow(|open| open.get(&name).cloned()) {
+            Some(store) => store,
+            None => Rc::new(open(url, scheme, host, settings)?),
+        };
+        OPEN.with_borrow_mut(|open| open.insert(name, store.clone()));
+
+        let key = key.to_owned();
+        Ok(Self { store, base, key })
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("{}{}", self.base, self.key)
+    }
+
+    /// Another key in the same store.
+    pub(crate) fn at(&self, key: &str) -> Self {
+        Self {
+            key: key.to_owned(),
+            ..self.clone()
+        }
+    }
+
+    /// The location of a relative path below this prefix.
+    pub(crate) fn join(&self, path: &str) -> Self {
+        match self.key.trim_end_matches('/') {
+            "" => self.at(path),
+            prefix => self.at(&format!("{prefix}/{path}")),
+        }
+    }
+
+    /// The client and the key, unless the store is a web server.
+    pub(crate) fn object(&self) -> Result<(&dyn ObjectStore, Path), TransferError> {
+        let (RemoteStore::S3 { objects, .. } | RemoteStore::Hdfs(objects)) = &*self.store else {
+            return Err(unusable(
+                &self.url(),
+                "only s3:// and hdfs:// can be written",
+            ));
         };
 
-        let store = Self {
-            scheme,
-            objects,
-            base,
-        };
-        Ok((store, key))
+        let path = Path::parse(&self.key);
+        let path = path.map_err(|error| unusable(&self.url().escape_debug().to_string(), error))?;
+        Ok((&**objects, path))
     }
 
-    pub(crate) fn url_of(&self, key: &Path) -> String {
-        format!("{}{key}", self.base)
-    }
-
-    pub(crate) fn key(&self, text: &str) -> Result<Path, TransferError> {
-        Path::parse(text)
-            .map_err(|error| TransferError::Lasting(format!("{}{text}: {error}", self.base)))
-    }
-
-    pub(crate) async fn describe(&self, key: &Path) -> Result<ObjectMeta, TransferError> {
+    pub(crate) async fn describe(&self) -> Result<ObjectFacts, TransferError> {
         // A signed URL is valid for one method only.
+        if let RemoteStore::Web(_) = &*self.store {
+            return Ok(self.download(None, 0).await?.facts);
+        }
+
+        let (objects, path) = self.object()?;
+        let options = GetOptions::new().with_head(true);
+        let found = answer(&self.url(), objects.get_opts(&path, options)).await?;
+        Ok(ObjectFacts::of(&found.meta))
+    }
+
+    /// Begins to fetch the object from `offset` on. Some servers ignore `version`.
+    pub(crate) async fn download(
+        &self,
+        version: Option<&str>,
+        offset: u64,
+    ) -> Result<Download, TransferError> {
+        let url = self.url();
+        if let RemoteStore::Web(http) = &*self.store {
+            let response = http.get(&url, version, offset).await?;
+            let (facts, offset) = http::facts_of(&url, &response)?;
+            let pieces = response.into_body().bytes_stream();
+            let pieces = pieces.map(|piece| piece.map(Vec::from).map_err(http::of_connection));
+            return Ok(Download {
+                facts,
+                modified: None,
+                offset,
+                pieces: Box::pin(pieces),
+            });
+        }
+
+        let (objects, path) = self.object()?;
         let options = GetOptions {
-            head: self.scheme != Scheme::Web,
+            if_match: version.map(str::to_owned),
+            range: (offset > 0).then_some(GetRange::Offset(offset)),
             ..GetOptions::default()
         };
-        Ok(
-            answer(&self.url_of(key), self.objects.get_opts(key, options))
+        let response = answer(&url, objects.get_opts(&path, options)).await?;
+        Ok(Download {
+            facts: ObjectFacts::of(&response.meta),
+            modified: Some(response.meta.last_modified.into()),
+            offset,
+            pieces: Box::pin(response.into_stream().map(|piece| piece.map(Vec::from))),
+        })
+    }
+
+    /// The objects whose keys begin with this one. HDFS may add others of the same directory.
+    pub(crate) async fn list(&self, is_recursive: bool) -> Result<Vec<ListedKey>, TransferError> {
+        if let RemoteStore::S3 {
+            http,
+            bucket,
+            settings,
+            ..
+        } = &*self.store
+        {
+            let mut keys = http.list(bucket, settings, &self.key, is_recursive).await?;
+            // Some programs mark a directory with an empty object.
+            keys.retain(|listed| !listed.key.ends_with('/'));
+            return Ok(keys);
+        }
+
+        let directory = self.at(self.key.rsplit_once('/').map_or("", |(it, _)| it));
+        let (objects, path) = directory.object()?;
+        let url = directory.url();
+
+        let mut found = Vec::new();
+        if is_recursive {
+            // Only a stream shows the progress of a listing with many pages.
+            let mut stream = objects.list(Some(&path));
+            while let Some(object) = answer(&url, async { stream.next().await.transpose() }).await?
+            {
+                found.push(object);
+            }
+        } else {
+            found = answer(&url, objects.list_with_delimiter(Some(&path)))
                 .await?
-                .meta,
-        )
+                .objects;
+        }
+
+        let listed = found.iter().map(|object| ListedKey {
+            key: object.location.to_string(),
+            facts: ObjectFacts::of(object),
+        });
+        Ok(listed.collect())
     }
 }
 
-/// The ETag of an object. `None` if it has only a weak one, which different contents may share.
-pub(crate) fn version_of(object: &ObjectMeta) -> Option<&str> {
-    object
-        .e_tag
-        .as_deref()
-        .filter(|tag| !tag.is_empty() && !tag.starts_with("W/"))
+fn open(
+    url: &str,
+    scheme: &str,
+    host: &str,
+    settings: StoreSettings,
+) -> Result<RemoteStore, TransferError> {
+    match scheme {
+        "s3" => Ok(RemoteStore::S3 {
+            objects: open_s3(url, host, &settings)?,
+            http: Http::new(url, &client_options())?,
+            bucket: host.to_owned(),
+            settings,
+        }),
+        "hdfs" => Ok(RemoteStore::Hdfs(open_hdfs(url, host)?)),
+        "http" | "https" => Ok(RemoteStore::Web(Http::new(url, &client_options())?)),
+        _ => Err(unusable(
+            url,
+            "only s3://, hdfs://, https:// and http:// are supported",
+        )),
+    }
 }
 
-fn open_s3(url: &str, bucket: &str) -> Result<Box<dyn ObjectStore>, TransferError> {
-    let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
-    if S3_IDENTITIES.iter().all(|name| env::var_os(name).is_none()) {
-        builder = builder.with_skip_signature(true);
+fn open_s3(
+    url: &str,
+    bucket: &str,
+    settings: &StoreSettings,
+) -> Result<Box<dyn ObjectStore>, TransferError> {
+    if settings.has_control_character() {
+        return Err(unusable(
+            url,
+            "a setting of its store has a control character",
+        ));
     }
 
-    let store = builder
-        .with_retry(retry_config())
-        .with_client_options(client_options())
-        .build()
-        .map_err(|error| unusable(url, error))?;
+    // Outages are waited out above the library, in the same way for all stores.
+    let retries = RetryConfig {
+        max_retries: 1,
+        ..RetryConfig::default()
+    };
+    let mut builder = AmazonS3Builder::new()
+        .with_bucket_name(bucket)
+        .with_region(region_of(settings))
+        .with_retry(retries)
+        .with_client_options(client_options());
+
+    if let Some(endpoint) = &settings.endpoint {
+        builder = builder.with_endpoint(endpoint);
+    }
+    if let Some(token) = &settings.session_token {
+        builder = builder.with_token(token);
+    }
+    builder = match settings.key_id.as_ref().zip(settings.secret_key.as_ref()) {
+        Some((id, secret)) => builder
+            .with_access_key_id(id)
+            .with_secret_access_key(secret),
+        // The library would take the rights of the worker's machine.
+        None => builder.with_skip_signature(true),
+    };
+
+    let store = builder.build().map_err(|error| unusable(url, error))?;
     Ok(Box::new(store))
 }
 
@@ -119,22 +298,8 @@ fn open_hdfs(url: &str, host: &str) -> Result<Box<dyn ObjectStore>, TransferErro
     Ok(Box::new(store))
 }
 
-fn open_web(url: &str) -> Result<Box<dyn ObjectStore>, TransferError> {
-    let store = HttpBuilder::new()
-        .with_url(url)
-        .with_retry(retry_config())
-        .with_client_options(client_options())
-        .build()
-        .map_err(|error| unusable(url, error))?;
-    Ok(Box::new(store))
-}
-
-fn retry_config() -> RetryConfig {
-    // Outages are waited out above the library, in the same way for all stores.
-    RetryConfig {
-        max_retries: 1,
-        ..RetryConfig::default()
-    }
+pub(crate) fn region_of(settings: &StoreSettings) -> &str {
+    settings.region.as_deref().unwrap_or("us-east-1")
 }
 
 fn client_options() -> ClientOptions {
@@ -143,6 +308,6 @@ fn client_options() -> ClientOptions {
         .with_timeout_disabled()
 }
 
-fn unusable(url: &str, why: impl Display) -> TransferError {
+pub(crate) fn unusable(url: &str, why: impl Display) -> TransferError {
     TransferError::Lasting(format!("{url}: {why}"))
 }

@@ -102,12 +102,7 @@ pub struct PackOrder {
     /// The other paths at which the program saw `/zg/work`.
     #[bilrost(tag(13), encoding(unpacked<CText>))]
     pub folders: Vec<CString>,
-    /// The paths of the objects that were fetched into the working directory.
-    #[bilrost(tag(14), encoding(unpacked<CText>))]
-    pub objects: Vec<CString>,
-    /// The modification time that they got, in nanoseconds since 1970.
-    #[bilrost(15)]
-    pub objects_time_ns: u64,
+    // Numbers 14 and 15 are retired.
     /// See `StartProgram::machine_overlay`.
     #[bilrost(tag(16), encoding(CText))]
     pub machine_overlay: Option<CString>,

@@ -559,8 +559,6 @@ mod tests {
                 machine_overlay: None,
                 view: None,
                 shared_inputs: Vec::new(),
-                objects: vec![string(b"raw/a.csv")],
-                objects_time_ns: 5,
                 size_max: 9,
                 free_bytes_min: 7,
                 may_send: true,

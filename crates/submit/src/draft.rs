@@ -14,9 +14,12 @@ use std::path::{Path, PathBuf};
 
 use client::report::{Failure, Notes};
 use client::request::{Begin, Referents, StoredSource, Text};
-use client::{Connection, GraphDraft, JobRequest, LoadedTable, SentFiles, Staged, Submitted};
+use client::{
+    Connection, GraphDraft, JobRequest, LoadedTable, ResultDirectories, SentFiles, Staged,
+    Submitted,
+};
 use content::Source;
-use wire::job::CHUNK_FILES_PATH;
+use wire::job::{CHUNK_FILES_PATH, ObjectList, as_path, is_url, split_template};
 use wire::view::LAYERS_PATH;
 use wire::{FileAddress, limit};
 
@@ -24,7 +27,7 @@ use crate::command::Program;
 use crate::local::{TO_WRITE, absolute_pattern, is_stdin, refuse_url};
 use crate::project::{self, Here, LocalOptions, ProjectPlan};
 use crate::results::PlacedInput;
-use crate::transfer::Import;
+use crate::transfer::{Import, check_destination};
 use crate::view::{UserRules, computer_id};
 use crate::{resume, script};
 
@@ -47,6 +50,28 @@ pub struct PreparedJobs {
     pub notes: Vec<String>,
     /// The jobs that import their URLs. They have been submitted.
     pub imports: Vec<Submitted>,
+    /// Where the results of jobs go, by their positions.
+    pub gets: BTreeMap<usize, ResultTarget>,
+}
+
+impl Default for PreparedJobs {
+    fn default() -> Self {
+        Self {
+            graph: GraphDraft::new(Vec::new(), Vec::new()),
+            tables: Vec::new(),
+            notes: Vec::new(),
+            imports: Vec::new(),
+            gets: BTreeMap::new(),
+        }
+    }
+}
+
+/// The values of `--get` and `--merge`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ResultTarget {
+    /// A directory or a URL.
+    pub to: Text,
+    pub is_merged: bool,
 }
 
 /// Builds jobs that are submitted together.
@@ -69,6 +94,8 @@ pub struct DraftBuilder<'a> {
     left: Option<String>,
     /// The jobs that import URLs.
     imports: Vec<Import>,
+    /// What the URLs of rows name, as far as they were listed.
+    objects: ObjectList,
 }
 
 /// Builds the job of a request, and stores its files.
@@ -171,17 +198,11 @@ fn replace_local_values(request: &mut JobRequest, here: &Path) -> Result<(), Fai
 
 impl<'a> DraftBuilder<'a> {
     pub fn new(connection: &'a mut Connection, defaults: Defaults, notes: &'a dyn Notes) -> Self {
-        let prepared = PreparedJobs {
-            graph: GraphDraft::new(Vec::new(), Vec::new()),
-            tables: Vec::new(),
-            notes: Vec::new(),
-            imports: Vec::new(),
-        };
         Self {
             connection,
             notes,
             defaults,
-            prepared,
+            prepared: PreparedJobs::default(),
             referents: Referents::default(),
             files: BTreeMap::new(),
             trees: Vec::new(),
@@ -189,6 +210,7 @@ impl<'a> DraftBuilder<'a> {
             stdin: None,
             left: None,
             imports: Vec::new(),
+            objects: ObjectList::default(),
         }
     }
 
@@ -199,6 +221,7 @@ impl<'a> DraftBuilder<'a> {
         let mut request = self.connection.completed(request, &mut self.referents)?;
         let rows = self.read_table(&mut request)?;
         self.import_urls(&mut request, &rows)?;
+        self.take_target(&mut request, &rows.table)?;
 
         let is_paid = request.protocol.is_some()
             || request.researcher.is_some()
@@ -225,9 +248,9 @@ impl<'a> DraftBuilder<'a> {
             computer: computer_id(&cluster),
         };
         self.replace_inputs(&mut request, &rows, &mut options)?;
-        options.chunk_stdin = request
-            .stdin
-            .take_if(|word| rows.names().is_in(&word.0) && !is_stdin(word.as_path()));
+        options.chunk_stdin = request.stdin.take_if(|word| {
+            is_url(&word.0) || rows.names().is_in(&word.0) && !is_stdin(word.as_path())
+        });
         self.replace_single_files(&mut request)?;
 
         let mut plan = project::plan(&mut request, &rows, &options, &here, self.notes)?;
@@ -237,11 +260,41 @@ impl<'a> DraftBuilder<'a> {
             request.ignores_chunk_count =
                 sees_software && !mentions(&request, &mut plan, "ZG_CHUNK_COUNT");
         }
+        self.add_objects(&mut request, &plan.urls)?;
         self.add_plan(&mut request, plan)?;
 
         let draft = self.connection.draft(&request, &mut self.referents)?;
         self.prepared.graph.jobs.push(draft);
         self.prepared.tables.push(rows.table);
+        Ok(())
+    }
+
+    /// Moves `get` and `merge` from a request to the prepared jobs.
+    fn take_target(
+        &mut self,
+        request: &mut JobRequest,
+        table: &LoadedTable,
+    ) -> Result<(), Failure> {
+        let is_merged = std::mem::take(&mut request.merge);
+        let to = match request.get.take() {
+            Some(to) => to,
+            None if is_merged => return Err(Failure::usage("merge needs get")),
+            None => return Ok(()),
+        };
+
+        let (prefix, _) = split_template(&to.0, &table.table);
+        if is_url(&to.0) {
+            request.destination = Some(check_destination(&to)?.to_owned());
+        } else if request.is_cached() && !prefix.is_empty() {
+            // Otherwise a program that lists its directory would run again after the first get.
+            let directory = as_path(prefix);
+            ResultDirectories::make(directory).map_err(|error| Failure::io(directory, &error))?;
+        }
+
+        let position = self.prepared.graph.jobs.len();
+        self.prepared
+            .gets
+            .insert(position, ResultTarget { to, is_merged });
         Ok(())
     }
 
@@ -262,6 +315,7 @@ impl<'a> DraftBuilder<'a> {
             draft,
             &tables[0],
             &files,
+            &self.objects,
         )?);
         Ok(())
     }

@@ -158,8 +158,9 @@ pub fn refuse_url(path: impl AsRef<Path>, hint: &str) -> Result<(), Failure> {
 }
 
 /// The hints of `refuse_url`.
-pub const TO_READ: &str = "Only --input and --each-file read URLs";
-pub const TO_WRITE: &str = "To write results to a URL, submit the job with --put URL";
+pub const TO_READ: &str =
+    "Download it first. Only inputs, --stdin and the --each options read URLs";
+pub const TO_WRITE: &str = "To write results to a URL: --get URL";
 
 #[cfg(test)]
 mod tests {

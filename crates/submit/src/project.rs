@@ -8,6 +8,7 @@ mod plain;
 mod variables;
 mod walked_paths;
 
+use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -24,6 +25,7 @@ use crate::table::LocalRows;
 use crate::view::{self, UserRules};
 use chunk_files::ChunkFiles;
 pub(crate) use chunk_files::chunk_directories;
+pub use chunk_files::row_with_paths;
 pub(crate) use command_paths::CommandPaths;
 pub(crate) use plain::{placed_inputs, refusal};
 pub use variables::{is_own_variable, settle_variables};
@@ -50,6 +52,8 @@ pub struct ProjectPlan {
     pub notes: Vec<String>,
     /// The parts of the project that keep the job from workers that cannot mount.
     pub left: Option<String>,
+    /// See `ChunkFiles::urls`.
+    pub urls: BTreeMap<String, bool>,
 }
 
 /// The local things that the options of a job name.
@@ -221,7 +225,7 @@ pub fn plan(
     plan.project
         .mounts
         .splice(..0, options.built.iter().cloned());
-    plan.project.object_columns.clone_from(&rows.object_columns);
+    plan.urls = files.chunks.urls;
     plan.project.chunk_inputs = files.chunks.inputs;
     Ok(plan)
 }

@@ -1,6 +1,6 @@
 //! `--input job:JOB`: turns the existing results of a job into inputs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use client::escape::printable;
 use client::report::{Failure, Notes};
@@ -125,6 +125,14 @@ fn list(
     if !pattern.is_some_and(|pattern| pattern.as_str().contains(".zg")) {
         found.retain(|it| !is_outside_result(&it.entry.name) && it.entry.name != b".zg");
     }
+    let mut described = BTreeSet::new();
+    for result in found.iter().filter(|it| it.entry.contents.is_some()) {
+        if let Some(place) = result.place.filter(|place| described.insert(place.file)) {
+            let stored = connection.describe(&client::InputSource::Stored(place));
+            stored.map_err(|error| Failure::from(result.explain(error)).at(option))?;
+        }
+    }
+
     if let Some(damaged) = pages.damaged.first() {
         return Err(Failure::new(ErrorCode::FileUnknown, format!("{option}: {damaged}")).exit(1));
     }

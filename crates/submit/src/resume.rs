@@ -1,19 +1,23 @@
 //! `--resume`: finds the job to go on with, and checks that its finished chunks stand for the same
 //! work.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use client::escape::printable;
 use client::report::{Failure, Notes};
+use client::request::Text;
 use client::selected::find_chunk;
-use client::{Connection, JobDraft, LoadedTable, Resumption, SentFiles, first_difference};
+use client::{
+    Connection, JobDraft, LoadedTable, NotResumable, Resumption, SentFiles, first_difference,
+};
+use wire::job::ObjectList;
 use wire::record::JobRecord;
 use wire::{ChunkState, ErrorCode};
 
 use crate::table;
 
 /// Lets `draft` take over the results of the job that `word` selects. An empty word is the newest
-/// from the same folder. `files` are those of `draft`.
+/// from the same folder with the same command. `files` and `objects` are those of `draft`.
 pub fn resumption(
     connection: &mut Connection,
     notes: &dyn Notes,
@@ -21,6 +25,7 @@ pub fn resumption(
     draft: &JobDraft,
     table: &LoadedTable,
     files: &SentFiles,
+    objects: &ObjectList,
 ) -> Result<Resumption, Failure> {
     let earlier = if word.is_empty() {
         newest(connection, draft)?
@@ -31,22 +36,27 @@ pub fn resumption(
     let refused = |why: String| Failure::usage(format!("cannot resume job {number}: {why}"));
 
     let definition = connection.definition(&earlier)?;
-    if let Some(why) = table::difference(&connection.load_table(&definition)?, table)? {
-        return Err(refused(why).hint("Use the same table, or name another job with --resume=JOB"));
-    }
-    connection
-        .can_resume(&earlier, draft)?
-        .map_err(|why| refused(why.to_string()))?;
-    // The newest job may be the next step of the work, with the same table.
-    if word.is_empty() && definition.spec.command.arguments != draft.spec.command.arguments {
-        let hint = format!("To keep its results anyway, write --resume={number}");
+    let earlier_table = connection.load_table(&definition)?;
+    if let Some(why) = table::other_columns(&earlier_table, table) {
         return Err(
-            refused(format!("its command was '{}'", printable(&earlier.command))).hint(hint),
+            refused(why).hint("Use the same columns, or name another job with --resume=JOB")
         );
     }
+    match connection.can_resume(&earlier, draft)? {
+        Ok(()) | Err(NotResumable::OtherChunks { .. }) => {}
+        Err(why) => return Err(refused(why.to_string())),
+    }
 
-    let kept = earlier.counts.finished;
-    let total = earlier.counts.total();
+    let mut moved = table::same_rows(&earlier_table, &earlier.array, table, &draft.spec.array)?;
+    let mut finished = BTreeSet::new();
+    find_chunk(connection, &earlier, |chunk| {
+        finished.extend((chunk.state == ChunkState::Finished).then_some(chunk.chunk));
+        None::<()>
+    })?;
+    moved.retain(|before, _| finished.contains(before));
+
+    let kept = moved.len();
+    let total = draft.spec.array.count();
     notes.note(&format!(
         "zg: resuming job {number}: {kept} of {total} chunks have finished, and keep their results"
     ));
@@ -54,8 +64,23 @@ pub fn resumption(
     let mut changed = changed_variables(&definition, draft);
     if !draft.spec.project.chunk_inputs.is_empty() {
         let before = connection.sent_files(&definition)?;
-        changed.extend(changed_files(connection, &earlier, &before, files)?);
+        changed.extend(changed_files(&before, files, &moved)?);
+        changed.extend(changed_objects(
+            &connection.object_list(&definition)?,
+            objects,
+            files,
+            &moved,
+        )?);
     }
+
+    let has_number = |(before, now): (&u32, &u32)| {
+        earlier.array.number(*before) == draft.spec.array.number(*now)
+    };
+    if uses_numbers(draft) && !moved.iter().all(has_number) {
+        let why = "its rows have other numbers now, and the command uses those".to_owned();
+        return Err(refused(why).hint("Add new rows only at the end, or use --cache"));
+    }
+
     if let Some(first) = changed.first().filter(|_| kept > 0) {
         let others = if changed.len() > 1 {
             format!(" and {} more", changed.len() - 1)
@@ -71,6 +96,7 @@ pub fn resumption(
         job: draft.job,
         earlier,
         only: None,
+        moved: Some(moved),
     })
 }
 
@@ -84,25 +110,52 @@ pub fn changed_variables(earlier: &JobDraft, new: &JobDraft) -> Vec<String> {
         .collect()
 }
 
-/// The inputs of finished chunks whose content differs now.
+/// True if the command or an option depends on the number of a chunk. A job that follows another
+/// chunk by chunk has its rows, so that does not count.
+fn uses_numbers(draft: &JobDraft) -> bool {
+    let command = &draft.spec.command;
+    let mut words = command
+        .arguments
+        .iter()
+        .chain(command.chunk_environment.values());
+    words.any(|word| {
+        ["ZG_CHUNK", "%{CHUNK"]
+            .iter()
+            .any(|it| Text::from(it).is_in(word))
+    })
+}
+
+/// The inputs of kept chunks whose content differs now.
 fn changed_files(
-    connection: &mut Connection,
-    earlier: &JobRecord,
     before: &SentFiles,
     now: &SentFiles,
-) -> Result<Vec<String>, Failure> {
-    let mut finished = Vec::new();
-    find_chunk(connection, earlier, |chunk| {
-        finished.extend((chunk.state == ChunkState::Finished).then_some(chunk.chunk));
-        None::<()>
-    })?;
-
+    moved: &BTreeMap<u32, u32>,
+) -> Result<BTreeSet<String>, Failure> {
     let mut changed = BTreeSet::new();
-    for chunk in finished {
-        let contents = [before.of_chunk(chunk)?, now.of_chunk(chunk)?];
+    for (earlier, chunk) in moved {
+        let contents = [before.of_chunk(*earlier)?, now.of_chunk(*chunk)?];
         changed.extend(first_difference(&contents[0], &contents[1]).map(printable));
     }
-    Ok(changed.into_iter().collect())
+    Ok(changed)
+}
+
+/// The URLs of kept chunks that name other objects or versions now.
+fn changed_objects(
+    before: &ObjectList,
+    now: &ObjectList,
+    files: &SentFiles,
+    moved: &BTreeMap<u32, u32>,
+) -> Result<BTreeSet<String>, Failure> {
+    let mut changed = BTreeSet::new();
+    for chunk in moved.values() {
+        for (path, _) in files.paths_of_chunk(*chunk)? {
+            let url = path.to_string_lossy();
+            if before.by_url.get(&*url) != now.by_url.get(&*url) {
+                changed.insert(url.into_owned());
+            }
+        }
+    }
+    Ok(changed)
 }
 
 fn newest(connection: &mut Connection, draft: &JobDraft) -> Result<JobRecord, Failure> {
@@ -110,15 +163,34 @@ fn newest(connection: &mut Connection, draft: &JobDraft) -> Result<JobRecord, Fa
     let mut jobs = connection.jobs(true)?;
     jobs.retain(|job| job.owner == own && job.num_jobs.is_none() && job.job != draft.job);
     jobs.sort_by_key(|job| std::cmp::Reverse(job.number));
+
+    let mut other = None;
     for job in jobs {
-        if connection.definition(&job)?.spec.command.submit_dir == draft.spec.command.submit_dir {
+        let command = connection.definition(&job)?.spec.command;
+        if command.submit_dir != draft.spec.command.submit_dir {
+            continue;
+        }
+        if command.arguments == draft.spec.command.arguments {
             return Ok(job);
         }
+        other.get_or_insert(job);
     }
-    let hint = "Run the command without --resume, or name a job with --resume=JOB";
-    Err(Failure::new(
-        ErrorCode::NotFound,
-        "you have no job from this folder to resume",
-    )
-    .hint(hint))
+
+    let Some(other) = other else {
+        let failure = Failure::new(
+            ErrorCode::NotFound,
+            "you have no job from this folder to resume",
+        );
+        return Err(
+            failure.hint("Run the command without --resume, or name a job with --resume=JOB")
+        );
+    };
+    let number = other.number;
+    let command = printable(&other.command);
+    let failure = Failure::usage(format!(
+        "cannot resume job {number}: its command was '{command}'"
+    ));
+    Err(failure.hint(format!(
+        "To keep its results anyway, write --resume={number}"
+    )))
 }

@@ -1,5 +1,6 @@
 //! Tables: reads the local files that a job's rows come from.
 
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -8,13 +9,13 @@ use client::report::{Failure, Notes};
 use client::request::{TableSource, Text, split_column};
 use client::{JobRequest, LoadedTable};
 use serde_json::{Map, Value};
+use wire::ArraySpec;
 use wire::job::{
     ChunkValues, FILE_COLUMN, FactorRows, LINE_COLUMN, PlaceholderValues, ROW_SIZE_MAX,
     TableFactor, TemplateNames, encode_rows, is_url,
 };
-use wire::{ArraySpec, bytes_text};
 
-use crate::local::{TO_READ, is_stdin, refuse_url};
+use crate::local::is_stdin;
 use crate::pattern;
 
 /// A factor with more bytes is stored as a file, instead of in the log.
@@ -29,7 +30,7 @@ pub struct LocalRows {
     /// The columns of `--each-file` with local files.
     pub file_columns: Vec<String>,
     /// Those of `--each-file` with a URL.
-    pub object_columns: Vec<String>,
+    pub url_columns: Vec<String>,
     /// The files that the rows were read from.
     pub files: Vec<PathBuf>,
     /// The text of `-I`.
@@ -43,6 +44,9 @@ pub trait RemoteRows {
 
     /// The rows of the objects that a URL names.
     fn objects(&mut self, column: &str, url: &Text) -> Result<Cells, Failure>;
+
+    /// The content of one object.
+    fn download(&mut self, url: &Text) -> Result<Vec<u8>, Failure>;
 }
 
 impl LocalRows {
@@ -52,13 +56,14 @@ impl LocalRows {
 
         let mut table = LoadedTable::default();
         let mut file_columns = Vec::new();
-        let mut object_columns = Vec::new();
+        let mut url_columns = Vec::new();
         let mut read_files = Vec::new();
         for (position, source) in request.table.0.iter_mut().enumerate() {
             let (columns, cells) = match source {
                 TableSource::EachLine(word) => {
-                    read_files.push(named(word, LINE_COLUMN).1.as_path().to_owned());
-                    lines(word)?
+                    let (column, path) = named(word, LINE_COLUMN);
+                    let text = read_any(&path, remote, &mut read_files)?;
+                    lines(column, path.as_path(), &text)?
                 }
                 TableSource::EachFile(word)
                     if let (column, url) = split_column(word, FILE_COLUMN)
@@ -66,14 +71,14 @@ impl LocalRows {
                 {
                     remote
                         .objects(&column, &url)
-                        .inspect(|_| object_columns.push(column))?
+                        .inspect(|_| url_columns.push(column))?
                 }
                 TableSource::EachFile(word) => {
                     files(word).inspect(|(columns, _)| file_columns.extend(columns.clone()))?
                 }
                 TableSource::EachRow(word) => {
-                    read_files.push(word.as_path().to_owned());
-                    rows(word.as_path())?
+                    let text = read_any(word, remote, &mut read_files)?;
+                    rows(word.as_path(), &text)?
                 }
                 TableSource::Param(_) | TableSource::Listed { .. } | TableSource::Stored { .. } => {
                     let is_stored = matches!(source, TableSource::Stored { .. });
@@ -101,7 +106,7 @@ impl LocalRows {
             table,
             array,
             file_columns,
-            object_columns,
+            url_columns,
             files: read_files,
             replace: request.replace.clone(),
         })
@@ -269,8 +274,20 @@ fn named(word: &Text, default: &str) -> (String, Text) {
     }
 }
 
+/// Reads an object or a local file. The latter is added to `read_files`.
+fn read_any(
+    word: &Text,
+    remote: &mut dyn RemoteRows,
+    read_files: &mut Vec<PathBuf>,
+) -> Result<Vec<u8>, Failure> {
+    if is_url(&word.0) {
+        return remote.download(word);
+    }
+    read_files.push(word.as_path().to_owned());
+    read(word.as_path())
+}
+
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    refuse_url(path, TO_READ)?;
     let failed = |error: io::Error| Failure::unreadable(path, &error);
 
     let mut text = Vec::new();
@@ -318,15 +335,13 @@ fn no_rows(path: &Path, what: &str) -> Failure {
 }
 
 /// Lines end only at newlines, as in `xargs` and GNU parallel.
-fn lines(word: &Text) -> Result<Cells, Failure> {
-    let (column, path) = named(word, LINE_COLUMN);
-    let text = read(path.as_path())?;
+fn lines(column: String, path: &Path, text: &[u8]) -> Result<Cells, Failure> {
     if text.is_empty() {
-        return Err(no_rows(path.as_path(), "lines"));
+        return Err(no_rows(path, "lines"));
     }
     let lines = text
         .strip_suffix(b"\n")
-        .unwrap_or(&text)
+        .unwrap_or(text)
         .split(|byte| *byte == b'\n');
     Ok((vec![column], lines.map(<[u8]>::to_vec).collect()))
 }
@@ -343,9 +358,8 @@ fn files(word: &Text) -> Result<Cells, Failure> {
     Ok((vec![column], found.into_iter().map(cell).collect()))
 }
 
-fn rows(path: &Path) -> Result<Cells, Failure> {
-    let text = read(path)?;
-    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text);
+fn rows(path: &Path, text: &[u8]) -> Result<Cells, Failure> {
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
     let read = if text.trim_ascii_start().starts_with(b"{") {
         json_lines(text)
     } else {
@@ -443,51 +457,55 @@ fn json_lines(text: &[u8]) -> Result<Cells, String> {
     Ok((columns, cells))
 }
 
-/// The first difference between the table of an earlier job and a new one.
-pub fn difference(earlier: &LoadedTable, new: &LoadedTable) -> Result<Option<String>, Failure> {
-    let columns = earlier.table.columns().join(", ");
-    let new_columns = new.table.columns().join(", ");
-    if columns != new_columns {
-        return Ok(Some(format!(
-            "its columns are [{columns}], but now they are [{new_columns}]"
-        )));
-    }
-    if earlier.table == new.table && earlier.stored == new.stored {
-        return Ok(None);
+/// Says how the columns of an earlier job differ from those of a new one. Their order does not matter.
+pub fn other_columns(earlier: &LoadedTable, new: &LoadedTable) -> Option<String> {
+    let [before, now] = [earlier, new].map(|it| it.table.columns());
+    (BTreeSet::from_iter(&before) != BTreeSet::from_iter(&now)).then(|| {
+        format!(
+            "its columns are [{}], but now they are [{}]",
+            before.join(", "),
+            now.join(", ")
+        )
+    })
+}
+
+/// For the index of each chunk of an earlier job, the index of the new job's chunk with the same
+/// values, if it has one. Without a table, the number is the value. Equal rows pair up in order.
+pub fn same_rows(
+    earlier: &LoadedTable,
+    earlier_array: &ArraySpec,
+    new: &LoadedTable,
+    new_array: &ArraySpec,
+) -> Result<BTreeMap<u32, u32>, Failure> {
+    let values = |table: &LoadedTable, number: u64| {
+        let mut cells = table.row(number)?.0;
+        cells.sort();
+        Ok::<_, Failure>((cells.is_empty().then_some(number), cells))
+    };
+
+    let mut chunks = BTreeMap::<_, VecDeque<u32>>::new();
+    for index in 0..earlier_array.count() as u32 {
+        let same = chunks.entry(values(earlier, earlier_array.number(index))?);
+        same.or_default().push_back(index);
     }
 
-    let count = earlier.table.count();
-    let new_count = new.table.count();
-    for number in 1..=count.max(new_count) {
-        let row = |table: &LoadedTable| {
-            (number <= table.table.count())
-                .then(|| table.row(number))
-                .transpose()
-        };
-        let before = row(earlier)?;
-        let now = row(new)?;
-        if before != now {
-            let [before, now] = [before, now].map(|row| {
-                row.map_or("missing".into(), |row| {
-                    format!("'{}'", bytes_text(&row.name()))
-                })
-            });
-            return Ok(Some(format!(
-                "its row {number} is {before}, but now it is {now}"
-            )));
-        }
+    let mut pairs = BTreeMap::new();
+    for index in 0..new_array.count() as u32 {
+        let same = chunks.get_mut(&values(new, new_array.number(index))?);
+        pairs.extend(
+            same.and_then(VecDeque::pop_front)
+                .map(|before| (before, index)),
+        );
     }
-    Ok(None)
+    Ok(pairs)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn read_with(read: impl Fn(&Path) -> Result<Cells, Failure>, text: &str) -> String {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, text).unwrap();
-        match read(file.path()) {
+    fn read_with(read: impl Fn(&Path, &[u8]) -> Result<Cells, Failure>, text: &str) -> String {
+        match read(Path::new("table"), text.as_bytes()) {
             Ok((columns, cells)) => format!(
                 "{}: {}",
                 columns.join("|"),
@@ -499,7 +517,7 @@ mod tests {
 
     #[test]
     fn lines_end_only_at_newlines() {
-        let read = |text| read_with(|path| lines(&path.into()), text);
+        let read = |text| read_with(|path, text| lines("line".into(), path, text), text);
         assert_eq!(
             [read("a b\n\nc\r\nd"), read("one\n"), read("\n")],
             ["line: a b||c\r|d", "line: one", "line: "]

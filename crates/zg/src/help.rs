@@ -7,15 +7,13 @@ use client::request::{COMMON, TABLE};
 
 /// The commands that `zg --help` lists. The roles and a few hidden ones work too.
 #[rustfmt::skip]
-const GROUPS: [(&str, &[&str]); 4] = [
+const GROUPS: [(&str, &[&str]); 3] = [
     ("Daily commands", &[
         "run", "submit", "list", "logs", "wait", "get", "table", "cancel", "explain", "shell",
         "ui", "allow",
     ]),
-    ("Commands for jobs and data", &[
-        "job", "chunk", "file", "secret", "task", "service", "slurm",
-    ]),
-    ("Commands for accounts and costs", &[
+    ("Commands for jobs, data and accounts", &[
+        "job", "chunk", "file", "secret", "store", "task", "service", "slurm",
         "login", "whoami", "key", "token", "user", "usage", "budget", "project", "ledger",
     ]),
     ("Commands for clusters", &[

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use wire::job::{CHUNK_FILES_PATH, JobSpec, TABLE_PATH};
 use wire::limit::MIB;
 use wire::view::ROWS_LAYER_PATH;
-use wire::{ArraySpec, ChunkRange, FileId, JobId, NodeId};
+use wire::{ArraySpec, ChunkRange, FileId, JobId, NodeId, Record};
 
 use super::data_table::{DataKey, Numbering};
 
@@ -62,7 +62,7 @@ impl JobData {
 
             if input.path == CHUNK_FILES_PATH || input.path == ROWS_LAYER_PATH {
                 let key = DataKey::ChunkFiles {
-                    tree: file,
+                    tree: name_of_rows(spec).unwrap_or(file),
                     numbering,
                 };
                 per_chunk.push(SizedKey {
@@ -126,6 +126,19 @@ impl JobData {
     pub fn chunks_at(&self, place: ChunkRange) -> ChunkRange {
         ChunkRange::new(place.first - self.offset, place.count)
     }
+}
+
+/// Stands for the files of a table's rows. Unlike the id of their tree, it stays when one of them
+/// changes. `None` if the job has no table.
+fn name_of_rows(spec: &JobSpec) -> Option<FileId> {
+    let mut name = spec
+        .command
+        .submit_dir
+        .clone()
+        .filter(|_| !spec.table.is_empty())?;
+    name.extend(spec.table.to_record());
+    name.extend(spec.project.chunk_inputs.iter().flat_map(|it| &it.path));
+    Some(FileId::of(content::hash_bytes(&name)))
 }
 
 /// The numbering of an array, and its offset.

@@ -105,6 +105,8 @@ impl Core {
         let is_full = self
             .presence
             .is_storage_full(&self.state, now, self.config.timings.grace_ms);
+        self.is_storage_full = is_full;
+
         if let Some(expiry) =
             self.retention
                 .expiry(&self.state, &self.config.retention, is_full, now, wall)

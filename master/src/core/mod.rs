@@ -132,6 +132,8 @@ pub struct Core {
     /// True once the state has all keys of the certificate directory.
     are_seeds_imported: bool,
     is_disk_full: bool,
+    /// True if a storage node was full when this master last looked as the leader.
+    is_storage_full: bool,
     is_disk_low: bool,
     /// Until then, a low or full disk refuses no request for good.
     disk_patience_ends_at: Instant,
@@ -227,6 +229,7 @@ impl Core {
             started_at: now,
             are_seeds_imported: false,
             is_disk_full: false,
+            is_storage_full: false,
             is_disk_low: false,
             disk_patience_ends_at: now,
             backed_up_at: None,

@@ -17,11 +17,16 @@ pub(super) struct RetentionClock {
     start: Option<(u64, Instant)>,
     /// Earliest time at which the next job's remains may be deleted early because storage is full.
     spare_at: Instant,
+    /// The same for looking for results that were written to a store.
+    drop_at: Instant,
 }
 
 /// While storage is full, the interval between deleting the remains of two jobs. Storage nodes need
 /// this time to free the space.
 const SPARE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The same for the contents of written results.
+const DROP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The log gets an entry at least this often, so that idle time counts: see `Leaps`. In
 /// microseconds.
@@ -33,6 +38,7 @@ impl RetentionClock {
         Self {
             start: (state.stamp != WallTime(0)).then_some((state.leaps.counted(state.stamp), now)),
             spare_at: now,
+            drop_at: now,
         }
     }
 
@@ -74,7 +80,13 @@ impl RetentionClock {
             jobs_before: before(retention.jobs_s),
             remains_before: before(retention.remains_s),
             files_before: before(retention.idle_files_s),
+            drops_written: false,
         };
+
+        if is_storage_full && now >= self.drop_at {
+            expiry.drops_written = !state.written_results().is_empty();
+            self.drop_at = now + DROP_INTERVAL;
+        }
         if is_storage_full
             && now >= self.spare_at
             && let Some(oldest) = state.jobs_with_remains(WallTime(u64::MAX)).next()
@@ -96,6 +108,6 @@ impl RetentionClock {
                 .idle
                 .first()
                 .is_some_and(|idle| idle.since <= expiry.files_before);
-        (has_old || is_entry_due).then_some(expiry)
+        (has_old || is_entry_due || expiry.drops_written).then_some(expiry)
     }
 }

@@ -232,6 +232,14 @@ impl Core {
         let is_trusted = serves_owner || job.settings.port.is_some();
         let mut values = wire::secret::SecretValues::new();
         for (variable, name) in &job.settings.secrets {
+            if name.starts_with(wire::store::SECRET_PREFIX) && !serves_owner {
+                let why = format!(
+                    "this worker belongs to {}, and does not get the keys of stores",
+                    by.account()
+                );
+                return Ok(SecretsAnswer::Refused { why });
+            }
+
             let is_named = self
                 .state
                 .secrets

@@ -55,6 +55,7 @@ mod timed_job;
 mod tries;
 mod unknown;
 mod usage;
+mod written;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -256,6 +256,8 @@ pub struct Storage {
     counts: StorageCounts,
     /// The disk has no room for new input files.
     is_full: bool,
+    /// Until then it counts as full too, because the contents of a result did not fit.
+    lacks_room_until: Instant,
     is_stalled: bool,
     space: DiskSpace,
     readers: Readers,
@@ -293,6 +295,7 @@ impl Storage {
             read_bytes: 0,
             counts: StorageCounts::default(),
             is_full: false,
+            lacks_room_until: Instant::default(),
             is_stalled: false,
             space: DiskSpace::default(),
             readers: Readers::default(),

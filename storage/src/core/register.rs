@@ -61,7 +61,7 @@ impl Storage {
     pub(super) fn on_heartbeat_due(&mut self) {
         if self.is_registered() {
             let boot = self.config.boot;
-            let is_full = self.is_full;
+            let is_full = self.is_full || self.now < self.lacks_room_until;
             let is_stalled = self.is_stalled;
             let frame = WorkerStatus {
                 boot,

@@ -23,6 +23,10 @@ const LENGTH_UNKNOWN: u64 = u64::MAX;
 const DELETING: &str = "the stored copy is being deleted";
 const COMMITTING: &str = "the commit is in progress";
 
+/// How long a node counts as full after it has refused the contents of a result. They never get the
+/// space that is reserved for results, so that transfers can go on and make room.
+const LACK_OF_ROOM_TIME: wire::Duration = wire::Duration::from_secs(5);
+
 impl Storage {
     /// A sender that may not read the file must not learn that it is stored, and has to send all
     /// bytes.
@@ -82,6 +86,7 @@ impl Storage {
             hash: begin.hash,
             length,
             is_result: begin.class == FileClass::Result as u16 && may_send_results,
+            is_contents: begin.class == FileClass::Contents as u16 && may_send_results,
             is_secret: !rights.may_read(FileId::of(begin.hash)),
             account,
             charge,
@@ -196,6 +201,11 @@ impl Storage {
                 if refusal.code == ErrorCode::DiskFull {
                     // The file may simply be too large, so check whether the disk is really full.
                     self.timers.set_earlier(Timer::Trash, self.now);
+
+                    let upload = self.uploads.open.get(&key);
+                    if upload.is_some_and(|it| it.is_contents) {
+                        self.lacks_room_until = self.now + LACK_OF_ROOM_TIME;
+                    }
                 }
                 self.uploads.open.remove(&key);
                 self.refuse(to, Kind::PutBegin, request, &refusal);

@@ -38,6 +38,8 @@ pub struct Upload {
     pub hash: Hash,
     pub length: Option<u64>,
     pub is_result: bool,
+    /// True for the contents of a result, which may be dropped once they are written to a store.
+    pub is_contents: bool,
     /// The sender must not learn whether this content is stored already.
     pub is_secret: bool,
     /// The account whose limit applies.

@@ -83,7 +83,7 @@ impl JobSpec {
             ),
             (
                 !self.project.shared_paths().is_empty(),
-                "a shared path",
+                "a path of zg allow --shared",
                 "the files in that directory are not in the key",
             ),
             (

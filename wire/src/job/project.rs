@@ -64,7 +64,7 @@ pub struct Project {
     /// The interpreters of the system that the software needs.
     #[bilrost(6)]
     pub interpreters: Vec<SystemPython>,
-    /// Columns with the paths at which each chunk gets an object from outside the cluster. See
+    /// Only in jobs of 0.1.0: columns with the paths at which each chunk gets an object. See
     /// `object_columns`.
     #[bilrost(7)]
     pub object_columns: Vec<String>,
@@ -97,7 +97,7 @@ pub enum MountKind {
 /// A path with columns in it, which names another file or directory for each chunk.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ChunkInput {
-    /// The path on the user's machine.
+    /// The path on the user's machine, or a URL.
     #[bilrost(tag(1), encoding(plainbytes))]
     pub path: Vec<u8>,
     /// The input path at which the chunk finds it; `None` = its own.

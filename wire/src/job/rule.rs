@@ -220,10 +220,10 @@ impl JobSpec {
 
     fn check_secrets(&self) -> Result<(), String> {
         let secrets = &self.command.secrets;
-        if secrets.len() > secret::NAMED_MAX {
+        let count = self.command.needed_secrets().count();
+        if count > secret::NAMED_MAX {
             return Err(format!(
-                "the job names {} secrets, the limit is {}",
-                secrets.len(),
+                "the job names {count} secrets, the limit is {}",
                 secret::NAMED_MAX
             ));
         }
@@ -304,7 +304,7 @@ impl JobSpec {
                 "a paid or redundant job cannot have a view: it gets only its inputs".into(),
             ));
         }
-        if project.view.is_none() && !project.chunk_inputs.is_empty() {
+        if project.view.is_none() && !project.chunk_inputs.is_empty() && !self.has_objects() {
             self.check_reserved(CHUNK_FILES_PATH, true)?;
         }
         project

@@ -6,7 +6,8 @@ use super::{ChunkValues, JobCache, JobTable, Project, TemplateNames};
 use crate::resources::NamedAmounts;
 use crate::stream::ClientStdin;
 use crate::{
-    AccountId, ArraySpec, Cause, DependencyKind, Hash, JobId, Keep, SignalTarget, WallTime,
+    AccountId, ArraySpec, Cause, DependencyKind, Hash, JobId, Keep, ResultNaming, SignalTarget,
+    WallTime,
 };
 
 /// Everything about a job except the bytes of its program and the uuids of its inputs.
@@ -209,8 +210,8 @@ impl JobSpec {
             self.host_option()
         } else if self.project.view.is_some() {
             Some("a view of your files")
-        } else if !self.project.object_columns.is_empty() {
-            Some("--each-file with a URL")
+        } else if self.has_objects() {
+            Some("a URL for each chunk")
         } else {
             self.is_transfer().then_some("a transfer")
         }
@@ -255,9 +256,18 @@ pub struct Invocation {
     /// The names of the owner's secrets that programs get as variables.
     #[bilrost(8)]
     pub secrets: BTreeSet<String>,
+    /// The prefixes of the owner's stores whose settings transfers get. Programs never do.
+    #[bilrost(9)]
+    pub stores: BTreeSet<String>,
 }
 
 impl Invocation {
+    /// The names of the secrets that workers fetch for the job.
+    pub fn needed_secrets(&self) -> impl Iterator<Item = String> {
+        let stores = self.stores.iter().map(|it| crate::store::secret_name(it));
+        self.secrets.iter().cloned().chain(stores)
+    }
+
     /// The arguments of one chunk.
     pub fn arguments_with(&self, values: &ChunkValues<'_>) -> Vec<Vec<u8>> {
         match self.arguments.split_last() {
@@ -373,6 +383,12 @@ pub struct JobOutputs {
     pub save_every_ms: Option<u64>,
     #[bilrost(3)]
     pub keep: Keep,
+    #[bilrost(4)]
+    pub naming: ResultNaming,
+    /// The URL to which a transfer writes the result files. Their contents are stored apart from the
+    /// logs, so that a full storage node can drop them afterwards.
+    #[bilrost(5)]
+    pub destination: Option<String>,
 }
 
 /// The parts of the worker's machine that a job uses beyond its sandbox. Paths may contain

@@ -1,6 +1,82 @@
 //! Jobs that reach data outside the cluster. See `doc/decisions/0024-urls-and-secrets.md`.
 
-use super::{JobSpec, TableRow};
+use std::collections::BTreeMap;
+
+use super::{ChunkInput, ChunkValues, JobSpec, STDIN_PATH, Substitute, TableRow, TemplateNames};
+use crate::JobId;
+
+/// The input with the `ObjectList` of the URLs that single chunks get.
+pub const OBJECTS_PATH: &[u8] = b".zg/table/objects";
+
+/// The object that says that all results of a job are below its prefix, and lists them.
+pub const MANIFEST_NAME: &str = "_zg_manifest";
+
+/// The input in which a transfer that writes results finds their list, as lines of JSON.
+pub const WRITTEN_LIST_PATH: &str = "written";
+
+/// The beginning of the version that an object without an ETag gets, anew for each listing.
+pub const UNVERSIONED: &str = "none:";
+
+/// The name of an object whose URL has none.
+pub const NAMELESS_OBJECT: &str = "object";
+
+/// Transfers get those variables and secrets of their job whose names begin with one of these, in
+/// any case.
+const TRANSFER_PREFIXES: [&str; 7] = [
+    "HADOOP_",
+    "KRB5",
+    "SSL_CERT_",
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "NO_PROXY",
+    "ZG_TRANSFER_TIMEOUT",
+];
+
+/// One version of an object.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct RemoteObject {
+    /// Its path below the URL that was listed; empty if that names it.
+    #[bilrost(1)]
+    pub path: String,
+    #[bilrost(2)]
+    pub url: String,
+    /// Its ETag, or see `UNVERSIONED`.
+    #[bilrost(3)]
+    pub version: String,
+    /// Bytes; `None` = its server does not say.
+    #[bilrost(4)]
+    pub size: Option<u64>,
+}
+
+/// The objects that URLs named when their job was submitted.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct ObjectList {
+    #[bilrost(tag(1), encoding(map<general, packed>))]
+    pub by_url: BTreeMap<String, Vec<RemoteObject>>,
+}
+
+/// A URL that is an input of one chunk.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RowUrl {
+    pub url: String,
+    /// The input path at which the chunk finds it.
+    pub to: Vec<u8>,
+    /// The column whose cell is the URL, if it is not put together.
+    column: Option<String>,
+}
+
+/// What a transfer that writes results has to do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WriteOrder<'a> {
+    pub job: JobId,
+    /// A URL without a slash at its end.
+    pub prefix: &'a [u8],
+    /// See `ResultLayout::template`.
+    pub template: Option<&'a [u8]>,
+    pub is_merged: bool,
+    /// False if it writes the files, and true if it writes the manifest.
+    pub is_manifest: bool,
+}
 
 /// The first argument of a *transfer*: a job that lists, fetches or writes objects. Its program is
 /// a part of the worker.
@@ -28,7 +104,110 @@ pub fn is_url(word: &[u8]) -> bool {
     word.first().is_some_and(u8::is_ascii_alphabetic) && word[scheme..].starts_with(b"://")
 }
 
+pub fn is_for_transfers(variable: &str) -> bool {
+    let name = variable.to_uppercase();
+    TRANSFER_PREFIXES.iter().any(|it| name.starts_with(it))
+}
+
+/// The names of a URL after its bucket or host, without its query.
+fn names_of(url: &str) -> impl Iterator<Item = &str> {
+    let is_web = url.starts_with("http");
+    let path = url
+        .split(['?', '#'])
+        .next()
+        .filter(|_| is_web)
+        .unwrap_or(url);
+
+    path.split('/').skip(3).filter(|name| !name.is_empty())
+}
+
+/// The directory above the first wildcard of a URL that was typed as a pattern, or else all of it.
+pub fn above_wildcards(url: &str) -> &str {
+    let first = url.find(['*', '?']).filter(|_| !url.starts_with("http"));
+    let above = first.and_then(|at| url[..at].rsplit_once('/'));
+    above.map_or(url, |(directory, _)| directory)
+}
+
+/// The last name in a URL, or else its bucket or host.
+pub fn name_of_url(url: &str) -> &str {
+    let host = url.split(['/', '?', '#']).nth(2);
+    let name = names_of(url).last().or(host);
+    name.filter(|name| !name.is_empty() && !name.contains(':'))
+        .unwrap_or(NAMELESS_OBJECT)
+}
+
+/// The relative path that stands for a URL: its key in the store.
+fn key_of_url(url: &str) -> String {
+    match Vec::from_iter(names_of(url)).join("/") {
+        key if key.is_empty() => name_of_url(url).to_owned(),
+        key => key,
+    }
+}
+
+impl ChunkInput {
+    /// `None` if the input is a file of the user for the chunk with these values.
+    pub fn url_of(&self, values: &ChunkValues<'_>) -> Option<RowUrl> {
+        let word = values.argument(&self.path);
+        let url = is_url(&word).then(|| String::from_utf8_lossy(&word).into_owned())?;
+
+        let columns = values.row.0.iter().map(|(column, _)| column.as_str());
+        let names = TemplateNames {
+            columns: columns.collect(),
+            replace: values.replace,
+        };
+        let has_cell = |column: &&str| values.row.cell(column) == Some(&word);
+        let column = match names.find(&self.path).first().map(|found| found.by) {
+            Some(Substitute::Cell(column, _)) => Some(column).filter(has_cell),
+            Some(Substitute::Replaced) => names.columns.iter().copied().find(has_cell),
+            Some(Substitute::Literal(_)) | None => None,
+        };
+
+        let row = &values.row.with_keys();
+        let to = match &self.to {
+            Some(to) => ChunkValues { row, ..*values }.argument(to),
+            None if column.is_some() => key_of_url(&url).into(),
+            None => {
+                // A wildcard in a cell is part of a name.
+                let typed = String::from_utf8_lossy(&self.path);
+                let above = values.argument(above_wildcards(&typed).as_bytes());
+                name_of_url(&String::from_utf8_lossy(&above)).into()
+            }
+        };
+        Some(RowUrl {
+            url,
+            to,
+            column: column.map(str::to_owned),
+        })
+    }
+}
+
 impl TableRow {
+    /// This row with keys in the place of URLs.
+    pub(super) fn with_keys(&self) -> Self {
+        let mut row = self.clone();
+        for (_, cell) in row.0.iter_mut().filter(|(_, cell)| is_url(cell)) {
+            *cell = key_of_url(&String::from_utf8_lossy(cell)).into();
+        }
+        row
+    }
+
+    /// Replaces each cell that is one of these URLs by the path of its objects. `directory` has the
+    /// inputs, unless the program runs in it.
+    pub fn replace_urls(&mut self, urls: &[RowUrl], directory: Option<&[u8]>) {
+        for (column, cell) in &mut self.0 {
+            let mut own = urls.iter().filter(|it| it.column.as_ref() == Some(column));
+            let Some(RowUrl { to, .. }) = own.find(|it| it.to != STDIN_PATH) else {
+                continue;
+            };
+
+            // A name that begins with a dash would be taken for an option.
+            *cell = match directory.or(to.starts_with(b"-").then_some(b".")) {
+                Some(directory) => [directory, b"/", to].concat(),
+                None => to.clone(),
+            };
+        }
+    }
+
     /// True for a column that describes the object whose path is in another column.
     pub(super) fn is_about_object(&self, column: &str) -> bool {
         let mut others = OBJECT_SUFFIXES
@@ -50,25 +229,37 @@ impl JobSpec {
             .is_some_and(|name| name == TRANSFER_NAME)
     }
 
-    /// Returns the rule for transfers and objects that the job breaks, if any.
-    pub(super) fn check_transfer(&self) -> Result<(), String> {
-        let columns = self.table.columns();
-        let mut needed = self
-            .project
-            .object_columns
-            .iter()
-            .flat_map(|column| object_columns(column));
-        if let Some(missing) = needed.find(|name| !columns.contains(&&**name)) {
-            return Err(format!(
-                "the table has no column '{missing}' for the objects of its chunks"
-            ));
+    /// True if single chunks get objects from outside the cluster.
+    pub fn has_objects(&self) -> bool {
+        self.input_at(OBJECTS_PATH).is_some() || !self.project.object_columns.is_empty()
+    }
+
+    /// `None` unless this is a transfer that writes results. Its arguments are `put` or `manifest`,
+    /// `merged` or `results`, the prefix, and the template. 0.1.0 has a number in place of that.
+    pub fn write_order(&self) -> Option<WriteOrder<'_>> {
+        let [name, verb, layout, prefix, template] = &self.command.arguments[..] else {
+            return None;
+        };
+        let is_manifest = verb == b"manifest";
+        if name != TRANSFER_NAME || verb != b"put" && !is_manifest {
+            return None;
         }
 
-        let what = match self.is_transfer() {
-            true => "a transfer",
-            false if self.project.object_columns.is_empty() => return Ok(()),
-            false => "--each-file with a URL",
-        };
+        let results = self.inputs.results.first()?;
+        Some(WriteOrder {
+            job: results.job,
+            prefix,
+            template: template.contains(&b'{').then_some(template),
+            is_merged: layout == b"merged" || results.is_merged && !is_manifest,
+            is_manifest,
+        })
+    }
+
+    /// Returns the rule for transfers that the job breaks, if any.
+    pub(super) fn check_transfer(&self) -> Result<(), String> {
+        if !self.is_transfer() {
+            return Ok(());
+        }
 
         let obstacles = [
             (self.inputs.image.is_some(), "--image"),
@@ -77,9 +268,7 @@ impl JobSpec {
             (self.payment.is_some(), "a paid job"),
         ];
         match obstacles.iter().find(|(applies, _)| *applies) {
-            Some((_, option)) => Err(format!(
-                "{what} cannot be used with {option}. Import the objects with --input"
-            )),
+            Some((_, option)) => Err(format!("a transfer cannot be used with {option}")),
             None => Ok(()),
         }
     }
@@ -88,6 +277,38 @@ impl JobSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cell_that_is_a_url_becomes_the_path_of_its_object() {
+        let cells = [
+            ("r1", "s3://b/one/a?.fq"),
+            ("r2", "s3://b/-2/a.fq"),
+            ("s", "x"),
+        ];
+        let mut row = TableRow(cells.map(|(name, cell)| (name.into(), cell.into())).into());
+        let values = ChunkValues {
+            row: &row,
+            replace: None,
+            placeholders: Default::default(),
+        };
+
+        let inputs = [
+            "{r1}",
+            "{r2}",
+            "s3://b/three/{s}.fq",
+            "s3://b/{s}/*.fq",
+            "local/{s}",
+        ];
+        let urls = Vec::from_iter(inputs.iter().filter_map(|path| {
+            let path = path.as_bytes().to_vec();
+            ChunkInput { path, to: None }.url_of(&values)
+        }));
+        let paths = Vec::from_iter(urls.iter().map(|it| crate::bytes_text(&it.to)));
+        assert_eq!(paths, ["one/a?.fq", "-2/a.fq", "x.fq", "x"]);
+
+        row.replace_urls(&urls, None);
+        assert_eq!(row.name(), b"r1=one/a?.fq r2=./-2/a.fq s=x");
+    }
 
     #[test]
     fn only_a_scheme_and_two_slashes_make_a_url() {

@@ -400,6 +400,9 @@ pub struct JobRecord {
     /// Files of the job, inputs or results, that no storage node has any more.
     #[bilrost(11)]
     pub files_lost: u64,
+    /// Bytes of the stored files that it keeps. Only set while storage is full.
+    #[bilrost(35)]
+    pub stored: Option<u64>,
     #[bilrost(12)]
     pub owner: AccountId,
     #[bilrost(13)]
@@ -507,6 +510,7 @@ impl JobRecord {
             array: ArraySpec::plain(u32::try_from(counts.total()).unwrap_or(u32::MAX)),
             command: Vec::new(),
             files_lost: 0,
+            stored: None,
             owner: AccountId::First,
             control: JobControl::default(),
             blocked: 0,

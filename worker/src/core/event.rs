@@ -191,15 +191,15 @@ impl JobDetails {
     pub fn has_inputs(&self) -> bool {
         let project = &self.spec.project;
         let has_mounts = project.folder.is_some() || !project.mounts.is_empty();
-        !self.inputs.is_empty() || !self.spec.inputs.results.is_empty() || has_mounts
+        !self.inputs.is_empty()
+            || !self.spec.inputs.results.is_empty()
+            || has_mounts
+            || self.spec.has_objects()
     }
 
     /// True if something must be fetched before its first chunk starts.
     pub fn has_files(&self) -> bool {
-        !self.program.is_empty()
-            || self.has_inputs()
-            || self.spec.cache.is_some()
-            || !self.spec.project.object_columns.is_empty()
+        !self.program.is_empty() || self.has_inputs() || self.spec.cache.is_some()
     }
 
     /// Decodes and checks the body of a request. The masters have already checked it, but the check
@@ -347,6 +347,8 @@ pub enum Event<'a> {
     /// had outputs.
     Uploaded {
         file: Option<&'a StoredFile>,
+        /// The `ContentsFile` of the only parcel, if it has one.
+        contents: Option<&'a StoredFile>,
         parcels: &'a [Parcel],
     },
     /// Whether the disk is almost full. No chunk starts until it has space again.

@@ -228,8 +228,12 @@ impl Worker {
             } => self.on_exited(run, end, usage, at, now, actions),
             Event::Collected { run, is_kept } => self.on_collected(run, is_kept, now, actions),
             Event::CleanFailed { run, is_kept } => self.on_clean_failed(run, is_kept, now),
-            Event::Uploaded { file, parcels } => {
-                self.results.on_uploaded(file, parcels, now);
+            Event::Uploaded {
+                file,
+                contents,
+                parcels,
+            } => {
+                self.results.on_uploaded(file, contents, parcels, now);
                 self.on_saves_stored(file, parcels, now, actions);
             }
             Event::Ask { request, question } => self.on_ask(request, question, actions),

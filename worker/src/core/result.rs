@@ -133,6 +133,8 @@ pub(super) struct Batch {
 #[derive(Debug)]
 struct OutputFile {
     stored: StoredFile,
+    /// See `Event::Uploaded`.
+    contents: Option<StoredFile>,
     /// Time at which its receipts arrived.
     at: Instant,
     /// Number of results whose outputs are in it.
@@ -270,6 +272,7 @@ impl Results {
     pub(super) fn on_uploaded(
         &mut self,
         file: Option<&StoredFile>,
+        contents: Option<&StoredFile>,
         parcels: &[Parcel],
         now: Instant,
     ) {
@@ -298,6 +301,7 @@ impl Results {
                     file.file,
                     OutputFile {
                         stored: file.clone(),
+                        contents: contents.cloned(),
                         at: now,
                         references,
                     },
@@ -425,12 +429,14 @@ impl Results {
     /// Takes ready chunks for one batch.
     pub(super) fn take_ready(&mut self) -> Option<(BatchKey, ChunkSet)> {
         let mut entry = self.ready.first_entry()?;
+        // A chunk with two files takes twice the room.
+        let has_contents = self.files.values().any(|file| file.contents.is_some());
+        let count_max = BATCH_CHUNKS_MAX / if has_contents { 2 } else { 1 };
+
         let key = *entry.key();
         let mut taken = ChunkSet::new();
-        while taken.len() < u64::from(BATCH_CHUNKS_MAX)
-            && let Some(range) = entry
-                .get_mut()
-                .take_first(BATCH_CHUNKS_MAX - taken.len() as u32)
+        while taken.len() < u64::from(count_max)
+            && let Some(range) = entry.get_mut().take_first(count_max - taken.len() as u32)
         {
             taken.insert(range);
         }
@@ -490,10 +496,13 @@ impl Results {
                         *positions
                             .entry((bundle.file, is_reused))
                             .or_insert_with(|| {
-                                files.push(match is_reused {
-                                    true => StoredFile::reference(bundle.file),
-                                    false => self.files[&bundle.file].stored.clone(),
-                                });
+                                if is_reused {
+                                    files.push(StoredFile::reference(bundle.file));
+                                } else {
+                                    // The masters expect contents just before their bundle's file.
+                                    let own = &self.files[&bundle.file];
+                                    files.extend(own.contents.iter().chain([&own.stored]).cloned());
+                                }
                                 files.len() as u32 - 1
                             });
                 }

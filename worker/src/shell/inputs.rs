@@ -15,8 +15,10 @@ mod machine;
 mod masters;
 mod mounting;
 mod named_paths;
+mod objects;
 mod old_path;
 mod previous;
+mod put_list;
 mod read_hints;
 pub(super) mod reads;
 mod results;
@@ -149,6 +151,7 @@ impl InputState {
             images: images.clone(),
             software: software.clone(),
             secrets: secrets.clone(),
+            objects: Arc::default(),
             supplier: supplier.clone(),
             mount: mount.clone(),
             storage: storage.clone(),

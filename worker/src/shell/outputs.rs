@@ -112,10 +112,16 @@ impl Shell {
             self.outputs.keep(outputs);
             self.outputs.upload(run);
         }
-        while let Ok(Uploaded { file, parcels }) = self.outputs.uploaded.try_recv() {
+        while let Ok(Uploaded {
+            file,
+            contents,
+            parcels,
+        }) = self.outputs.uploaded.try_recv()
+        {
             self.on_uploaded(&parcels);
             self.step(Event::Uploaded {
                 file: file.as_ref(),
+                contents: contents.as_ref(),
                 parcels: &parcels,
             })?;
         }

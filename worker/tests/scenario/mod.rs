@@ -492,6 +492,7 @@ impl Scenario {
             })
             .collect();
         self.step(Event::Uploaded {
+            contents: None,
             file: Some(&file),
             parcels: &parcels,
         })

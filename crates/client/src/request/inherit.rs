@@ -1,14 +1,16 @@
 //! A cached job inherits the table of the job that it follows chunk by chunk.
 
-use wire::job::TABLE_PATH;
+use wire::job::{OBJECTS_PATH, TABLE_PATH};
 use wire::{ArraySpec, DependencyKind};
 
-use super::{After, Array, CacheChoice, FutureResults, JobRequest, ParentRows, StoredSource};
+use super::{
+    After, Array, CacheChoice, FutureResults, JobRequest, ParentRows, ResultNames, StoredSource,
+};
 use crate::JobDraft;
 
 impl ParentRows {
     /// `None` if the job has no table.
-    pub(super) fn of(draft: &JobDraft) -> Option<Self> {
+    pub fn of(draft: &JobDraft) -> Option<Self> {
         if draft.spec.table.is_empty() {
             return None;
         }
@@ -16,12 +18,14 @@ impl ParentRows {
             table, mut input, ..
         } = JobRequest::of(draft, |job| job.to_string());
         input.retain(|word| {
-            StoredSource::parse(word).is_some_and(|source| source.path.starts_with(TABLE_PATH))
+            StoredSource::parse(word)
+                .is_some_and(|it| it.path.starts_with(TABLE_PATH) && it.path != OBJECTS_PATH)
         });
 
         Some(Self {
             table,
             inputs: input,
+            naming: draft.spec.outputs.naming,
             array: ArraySpec {
                 running_max: None,
                 ..draft.spec.array.clone()
@@ -29,8 +33,9 @@ impl ParentRows {
         })
     }
 
-    pub(super) fn give_to(self, request: &mut JobRequest) {
+    pub fn give_to(self, request: &mut JobRequest) {
         request.table = self.table;
+        request.result_names.get_or_insert(ResultNames(self.naming));
         request.input.extend(self.inputs);
         request.array.get_or_insert(Array(self.array));
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use wire::job::Dependency;
 use wire::record::JobRecord;
-use wire::{AccountId, ArraySpec, DependencyKind, FileAddress, JobId, WallTime};
+use wire::{AccountId, ArraySpec, DependencyKind, FileAddress, JobId, ResultNaming, WallTime};
 
 use super::table::TableSources;
 use super::value::{After, Text};
@@ -58,6 +58,7 @@ pub struct ParentRows {
     /// The inputs with its stored factors.
     pub(super) inputs: Vec<Text>,
     pub(super) array: ArraySpec,
+    pub(super) naming: ResultNaming,
 }
 
 impl Referents {

@@ -15,7 +15,8 @@ use super::value::{
     Kept, MemoryLimit, OutputPattern, PoolAmount, ProgramBytes, Signal, Tag, Text, Umask, Variable,
 };
 use super::{
-    CacheChoice, JobRequest, ProjectRequest, Referents, TableSource, TableSources, input, shell,
+    CacheChoice, JobRequest, ProjectRequest, Referents, ResultNames, TableSource, TableSources,
+    input, shell,
 };
 use crate::{ClientError, JobDraft};
 
@@ -37,6 +38,11 @@ impl JobRequest {
             places,
             ignores_chunk_numbers,
             ignores_chunk_count,
+            result_names,
+            stores,
+            destination,
+            get,
+            merge,
             withholds_stdin,
             array: _,
             jobs: _,
@@ -96,7 +102,7 @@ impl JobRequest {
             redundancy,
         } = self.clone();
 
-        refuse_local(&software, env_all)?;
+        refuse_local(&software, env_all, get.is_some() || merge)?;
 
         let table = table.to_table()?;
         let project = Project::from(places.unwrap_or_default());
@@ -134,6 +140,7 @@ impl JobRequest {
                 is_noop: noop,
                 is_shell: shell.is_some(),
                 secrets: secret.into_iter().collect(),
+                stores: stores.into_iter().collect(),
             },
             inputs: JobInputs {
                 client_stdin: if withholds_stdin {
@@ -147,6 +154,8 @@ impl JobRequest {
                 patterns,
                 save_every_ms: save_every.map(|interval| interval.0),
                 keep: keep.map_or(standard.outputs.keep, |keep| keep.0),
+                naming: result_names.map_or(ResultNames::default_for(&table), |it| it.0),
+                destination,
             },
             host: HostAccess {
                 cwd: absolute("cwd", cwd)?,
@@ -271,6 +280,7 @@ impl JobRequest {
             is_noop,
             is_shell,
             secrets,
+            stores,
         } = command;
 
         let JobInputs {
@@ -287,7 +297,10 @@ impl JobRequest {
             patterns,
             save_every_ms,
             keep,
+            naming,
+            destination,
         } = outputs;
+        let result_names = unless(naming, ResultNames::default_for(&table)).map(ResultNames);
         let HostAccess {
             cwd,
             stdout,
@@ -337,6 +350,11 @@ impl JobRequest {
             shell,
             software: Vec::new(),
             no_input: false,
+            get: None,
+            merge: false,
+            result_names,
+            destination,
+            stores: stores.into_iter().collect(),
             env_all: false,
             ignores_chunk_numbers: cache.as_ref().is_some_and(|it| it.ignores_numbers),
             ignores_chunk_count: cache.as_ref().is_some_and(|it| it.ignores_count),
@@ -445,7 +463,15 @@ fn all_rows(table: &JobTable) -> ArraySpec {
 }
 
 /// Refuses the options that `zg` would have replaced.
-fn refuse_local(software: &[Text], env_all: bool) -> Result<(), ClientError> {
+fn refuse_local(software: &[Text], env_all: bool, has_get: bool) -> Result<(), ClientError> {
+    if has_get {
+        let what = "a place for results".to_owned();
+        return Err(ClientError::local_form(
+            "get",
+            what,
+            "fetch them afterwards",
+        ));
+    }
     if let Some(path) = software.first() {
         return Err(ClientError::local_form(
             "software",
@@ -468,7 +494,7 @@ fn output_patterns(output: Vec<OutputPattern>) -> Result<Vec<Vec<u8>>, ClientErr
     if let Some(url) = patterns.iter().find(|pattern| is_url(pattern)).cloned() {
         return Err(ClientError::field(
             "output",
-            format!("{} is a URL. To write results there, use --put", Text(url)),
+            format!("{} is a URL. To write results there, use --get", Text(url)),
         ));
     }
     Ok(patterns)

@@ -13,4 +13,4 @@ pub use failure::{Causes, Kept, Signal, signal_number};
 pub(super) use json::{comma_list, list, pair_list, scalar, variables};
 pub use start::{After, Begin, JobPriority};
 pub use text::{ProgramBytes, Text, Variable};
-pub use word::{AccountName, OutputPattern, Tag, Umask};
+pub use word::{AccountName, OutputPattern, ResultNames, Tag, Umask};

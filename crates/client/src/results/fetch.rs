@@ -67,7 +67,11 @@ impl Connection {
         writer: &mut PartWriter<W>,
     ) -> Result<(), ReadError> {
         if let Some(range) = range_of(result) {
-            self.read_range(list, range, writer)?;
+            let read = self.read_range(list, range, writer);
+            read.map_err(|error| match error {
+                ReadError::Client(error) => result.explain(error).into(),
+                ReadError::Output(_) => error,
+            })?;
         }
         writer
             .skip_to(result.entry.length)

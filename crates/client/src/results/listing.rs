@@ -2,8 +2,9 @@
 
 use wire::record::{ChunkRecord, JobRecord};
 use wire::result::OutputEntry;
-use wire::{ChunkState, EntryKind, FileAddress};
+use wire::{ChunkState, EntryKind, ErrorCode, FileAddress};
 
+use super::ResultDirectoryNames;
 use super::selector::{Match, ResultSelector};
 use crate::{ClientError, Connection};
 
@@ -24,6 +25,26 @@ pub struct ResultEntry {
     pub chunk: u32,
 }
 
+impl ResultEntry {
+    /// Says where the file is, if an error means that storage has dropped it.
+    pub fn explain(&self, error: ClientError) -> ClientError {
+        match &self.entry.contents {
+            Some(contents)
+                if matches!(
+                    error.code(),
+                    Ok(ErrorCode::FileUnknown | ErrorCode::NotFound)
+                ) =>
+            {
+                ClientError::Refused {
+                    code: ErrorCode::FileUnknown,
+                    detail: contents.dropped_text(),
+                }
+            }
+            Some(_) | None => error,
+        }
+    }
+}
+
 /// Which files to list for a chunk that has not finished.
 #[derive(Debug, Clone, Copy)]
 pub enum RemainsChoice {
@@ -39,6 +60,8 @@ pub struct ResultPages<'a> {
     selector: &'a ResultSelector,
     remains: RemainsChoice,
     is_single: bool,
+    /// Numbers, unless the caller sets others.
+    pub names: ResultDirectoryNames,
     /// Index of the next chunk.
     next: u32,
     /// Number of selected chunks that have not finished.
@@ -66,6 +89,7 @@ impl<'a> ResultPages<'a> {
             selector,
             remains,
             is_single,
+            names: ResultDirectoryNames::of_numbers(&job.array),
             next,
             unfinished: 0,
             damaged: Vec::new(),
@@ -122,7 +146,10 @@ impl<'a> ResultPages<'a> {
         let mut found = Vec::new();
         for (run, outputs) in runs.iter().zip(connection.outputs_of(&runs)?) {
             match outputs {
-                Ok(outputs) => self.add(run, &outputs, &mut found),
+                Ok(outputs) => {
+                    let directory = self.names.directory(run.chunk)?.unwrap_or_default();
+                    self.add(run, &directory, &outputs, &mut found);
+                }
                 Err(error) => {
                     let number = self.job.array.number(run.chunk);
                     self.damaged
@@ -133,16 +160,23 @@ impl<'a> ResultPages<'a> {
         Ok(Some(found))
     }
 
-    fn add(&self, run: &ChunkRecord, outputs: &[OutputEntry], found: &mut Vec<ResultEntry>) {
+    fn add(
+        &self,
+        run: &ChunkRecord,
+        directory: &[u8],
+        outputs: &[OutputEntry],
+        found: &mut Vec<ResultEntry>,
+    ) {
         let Some(bundle) = run.result.and_then(|result| result.bundle) else {
             return;
         };
         let chunk = run.chunk;
-        let directory = self.job.array.directory(chunk).unwrap_or_default();
-        let has_directory = self.selector.single().is_none() && !directory.is_empty();
+        let number = self.job.array.directory(chunk).unwrap_or_default();
+        let is_alone = self.selector.is_single() && !self.names.has_template();
+        let has_directory = !is_alone && !directory.is_empty();
         let full = |name: &[u8]| {
             if has_directory {
-                [directory.as_bytes(), b"/", name].concat()
+                [directory, b"/", name].concat()
             } else {
                 name.to_vec()
             }
@@ -150,7 +184,8 @@ impl<'a> ResultPages<'a> {
 
         let outputs: Vec<(&OutputEntry, Option<FileAddress>)> = bundle.places(outputs).collect();
         for (entry, place) in &outputs {
-            let Some(how) = self.selector.select(&entry.name, &directory) else {
+            let select = |directory| self.selector.select(&entry.name, directory);
+            let Some(how) = select(number.as_bytes()).or_else(|| select(directory)) else {
                 continue;
             };
             let is_match = how == Match::Itself;
@@ -214,33 +249,17 @@ fn follow<'a>(
     link: &OutputEntry,
     outputs: &[(&'a OutputEntry, Option<FileAddress>)],
 ) -> Option<(&'a OutputEntry, Option<FileAddress>)> {
-    const LINKS_MAX: usize = 16;
-    let mut name = link.name.clone();
-    let mut target = link.target.clone();
     if link.kind != EntryKind::Symlink {
         return None;
     }
 
-    for _ in 0..LINKS_MAX {
-        let mut names: Vec<&[u8]> = name.split(|byte| *byte == b'/').collect();
-        names.pop();
-        for word in target.split(|byte| *byte == b'/') {
-            match word {
-                b"" | b"." => {}
-                b".." => _ = names.pop()?,
-                word => names.push(word),
-            }
-        }
-
-        let next = names.join(&b'/');
-        let (entry, place) = outputs.iter().find(|(entry, _)| entry.name == next)?;
-        if entry.kind != EntryKind::Symlink {
-            return Some((entry, *place));
-        }
-        name = next;
-        target = entry.target.clone();
-    }
-    None
+    let find = |name: &[u8]| {
+        outputs
+            .iter()
+            .find(|(entry, _)| entry.name == name)
+            .copied()
+    };
+    find(&link.follow(|name| Some(find(name)?.0))?)
 }
 
 /// The default name of the directory for the results of a job with this name. `None` if it is empty

@@ -68,7 +68,7 @@ impl ResultSelector {
 
     /// Returns whether the pattern matches `path` itself or one of its parent directories, and
     /// `None` if neither. `directory` is the chunk's directory.
-    pub(super) fn select(&self, path: &[u8], directory: &str) -> Option<Match> {
+    pub(super) fn select(&self, path: &[u8], directory: &[u8]) -> Option<Match> {
         let Some(pattern) = &self.pattern else {
             return Some(Match::Below);
         };
@@ -80,7 +80,7 @@ impl ResultSelector {
         };
 
         let path = Path::new(OsStr::from_bytes(path));
-        let full = Path::new(directory).join(path);
+        let full = Path::new(OsStr::from_bytes(directory)).join(path);
         if is_match(path) || is_match(&full) {
             return Some(Match::Itself);
         }

@@ -30,6 +30,7 @@ pub(crate) fn requests() -> Vec<Vec<u8>> {
                 jobs_before: before,
                 remains_before: before,
                 files_before: before,
+                drops_written: true,
             }
             .frame(),
         );

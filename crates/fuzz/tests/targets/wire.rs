@@ -241,6 +241,7 @@ fn bodies() -> Vec<Vec<u8>> {
         modified_ns: 1,
         target: Vec::new(),
         holes: vec![(1, 2)],
+        contents: None,
     };
     let stdout = Some(entry.hash);
     bodies.push(

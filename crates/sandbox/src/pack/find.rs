@@ -487,6 +487,7 @@ fn entry(name: &[u8], kind: EntryKind, metadata: &Metadata) -> OutputEntry {
         modified_ns: modified_ns.clamp(0, u64::MAX.into()) as u64,
         target: Vec::new(),
         holes: Vec::new(),
+        contents: None,
     }
 }
 

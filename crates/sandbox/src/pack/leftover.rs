@@ -4,8 +4,6 @@
 //! An overlay copies an input as soon as it is opened for writing, as sqlite does to read a
 //! database. And Python writes its caches wherever it imports a module.
 
-use std::ffi::CString;
-use std::fs::Metadata;
 use std::io::{self, BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
 
@@ -51,7 +49,7 @@ impl<'a> Leftovers<'a> {
             !self.keeps_caches && components(name).any(|name| name == PYTHON_CACHE.as_bytes());
         let is_unchanged =
             |inputs| kind == EntryKind::File && is_same_file(area, inputs, name).unwrap_or(false);
-        is_cache || self.is_object(area, name) || work.inputs.as_ref().is_some_and(is_unchanged)
+        is_cache || work.inputs.as_ref().is_some_and(is_unchanged)
     }
 
     /// True for a placeholder under any name, and for whatever has taken the place of one.
@@ -78,15 +76,6 @@ impl<'a> Leftovers<'a> {
             .is_ok_and(|it| it.is_file() && it.blocks() == 0)
     }
 
-    fn is_object(&self, area: &Area, name: &[u8]) -> bool {
-        let has_time = |file: Metadata| {
-            let time_ns = i128::from(file.mtime()) * 1_000_000_000 + i128::from(file.mtime_nsec());
-            time_ns == self.order.objects_time_ns.into()
-        };
-        let mut objects = self.order.objects.iter();
-        objects.any(|object| object.as_bytes() == name) && area.metadata(name).is_ok_and(has_time)
-    }
-
     /// True for a part of a view that is never kept. See `ViewAreas::drops`.
     pub(super) fn is_dropped(&self, area: &Area, name: &[u8]) -> bool {
         let inputs = self.work_area(area).and_then(|work| work.inputs.as_ref());
@@ -101,20 +90,15 @@ impl<'a> Leftovers<'a> {
         directory.is_some() && area.origin_of(name).as_deref() == directory
     }
 
-    /// True for a directory that the inputs have too, or that was made for an object or a mount.
+    /// True for a directory that the inputs have too, or that was made for a mount.
     pub(super) fn is_input_directory(&self, area: &Area, name: &[u8]) -> bool {
         let Some(work) = self.work_area(area) else {
             return false;
         };
 
-        let is_above = |object: &CString| {
-            let rest = object.as_bytes().strip_prefix(name);
-            rest.is_some_and(|it| it.starts_with(b"/"))
-        };
         let view = self.order.view.as_ref().zip(area.origin_of(name));
         let is_directory = |inputs: &Area| inputs.metadata(name).is_ok_and(|it| it.is_dir());
-        self.order.objects.iter().any(is_above)
-            || view.is_some_and(|(view, path)| view.leads_to_place(&path))
+        view.is_some_and(|(view, path)| view.leads_to_place(&path))
             || work.inputs.as_ref().is_some_and(is_directory)
     }
 }

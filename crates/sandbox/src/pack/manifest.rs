@@ -208,6 +208,7 @@ mod tests {
             modified_ns: 0,
             target,
             holes,
+            contents: None,
         };
         PackedFile { entry, offset }
     }

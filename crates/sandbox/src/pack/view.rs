@@ -174,6 +174,7 @@ pub(super) fn add_deleted(mut deleted: Vec<PathBuf>, manifest: &mut PackManifest
             modified_ns: 0,
             target: Vec::new(),
             holes: Vec::new(),
+            contents: None,
         };
         manifest.files.push(PackedFile { entry, offset: 0 });
     }

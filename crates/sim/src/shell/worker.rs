@@ -786,6 +786,7 @@ impl WorkerShell {
             let parcels: Vec<Parcel> = bundles.into_iter().map(parcel).collect();
             self.step(
                 Event::Uploaded {
+                    contents: None,
                     file: Some(&file),
                     parcels: &parcels,
                 },

@@ -1,23 +1,26 @@
 //! Replaces the inputs that are not local files: URLs, and the results of other jobs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use client::JobRequest;
 use client::report::Failure;
 use client::request::{After, CacheChoice, FutureResults, Referents, StoredSource, Text};
-use wire::job::{FilePlace, JobMount, MountKind, WORK_DIRECTORY, as_path, is_url};
-use wire::limit;
+use client::{JobRequest, stage_reader};
+use wire::job::{
+    FilePlace, JobMount, MountKind, OBJECTS_PATH, ObjectList, WORK_DIRECTORY, as_path, is_url,
+};
+use wire::{Record, limit};
 
 use super::DraftBuilder;
 use crate::local::{TO_READ, inner_path, inputs, refuse_url};
 use crate::project::LocalOptions;
 use crate::results;
+use crate::results::PlacedInput;
 use crate::table::LocalRows;
-use crate::transfer::Transfers;
+use crate::transfer::{self, Transfers};
 
 impl DraftBuilder<'_> {
-    /// Replaces each URL among the inputs by the results of a job that imports it.
+    /// Replaces each URL that all chunks share by the results of a job that imports it.
     pub(super) fn import_urls(
         &mut self,
         request: &mut JobRequest,
@@ -25,15 +28,8 @@ impl DraftBuilder<'_> {
     ) -> Result<(), Failure> {
         for position in 0..request.input.len() {
             let word = &request.input[position];
-            if !is_url(&word.0) {
+            if !is_url(&word.0) || rows.names().is_in(&word.0) {
                 continue;
-            }
-            if rows.names().is_in(&word.0) {
-                let hint = "Use --each-file with a pattern such as 's3://BUCKET/*.csv', or import the whole prefix";
-                return Err(
-                    Failure::usage(format!("--input {word}: a URL cannot have a column"))
-                        .hint(hint),
-                );
             }
 
             let import = Transfers::of(request)?.import(
@@ -58,6 +54,53 @@ impl DraftBuilder<'_> {
                 self.imports.push(import);
             }
         }
+        Ok(())
+    }
+
+    /// Lists the URLs that single chunks get, and adds their objects and their stores to the job.
+    pub(super) fn add_objects(
+        &mut self,
+        request: &mut JobRequest,
+        urls: &BTreeMap<String, bool>,
+    ) -> Result<(), Failure> {
+        if urls.is_empty() {
+            return Ok(());
+        }
+
+        let mut unlisted = Vec::new();
+        for url in urls
+            .keys()
+            .filter(|url| !self.objects.by_url.contains_key(*url))
+        {
+            transfer::checked_source(&url.as_str().into(), "--input")?;
+            unlisted.push(url.as_str());
+        }
+        let listed = Transfers::of(request)?.list(self.connection, self.notes, &unlisted)?;
+        self.objects
+            .by_url
+            .extend(unlisted.into_iter().map(str::to_owned).zip(listed));
+
+        let mut list = ObjectList::default();
+        for (url, must_be_single) in urls {
+            let objects = &self.objects.by_url[url];
+            transfer::check_paths(objects)?;
+            if *must_be_single && !objects[0].path.is_empty() {
+                return Err(Failure::usage(format!(
+                    "--stdin needs one object, but {url} is a prefix"
+                )));
+            }
+            list.by_url.insert(url.clone(), objects.clone());
+        }
+
+        let (content, staged) = stage_reader(&list.to_record()[..])?;
+        request
+            .input
+            .push(self.input(PlacedInput::new(staged, OBJECTS_PATH.into())));
+        self.tables.push((content, staged));
+
+        let urls = Vec::from_iter(urls.keys().map(String::as_str));
+        request.stores = transfer::stores_for(self.connection, &urls)?;
+        transfer::add_store_variables(request);
         Ok(())
     }
 

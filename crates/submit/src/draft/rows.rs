@@ -1,10 +1,10 @@
 //! Reads the table of a request, whose factors may be local, stored, or listings of URLs.
 
 use client::report::Failure;
-use client::request::{StoredSource, Text};
+use client::request::{ResultNames, StoredSource, Text};
 use client::{JobRequest, stage_reader};
-use wire::FileId;
-use wire::job::TableFactor;
+use wire::job::{RemoteObject, TableFactor};
+use wire::{FileId, ResultNaming};
 
 use super::DraftBuilder;
 use crate::results::PlacedInput;
@@ -36,8 +36,11 @@ impl DraftBuilder<'_> {
                 options,
             },
         )?;
-        if !rows.object_columns.is_empty() {
-            transfer::add_store_variables(request);
+        let columns = rows.table.table.columns();
+        if columns.len() == 1 && !(rows.file_columns.is_empty() && rows.url_columns.is_empty()) {
+            request
+                .result_names
+                .get_or_insert(ResultNames(ResultNaming::File));
         }
 
         for (position, bytes) in rows.table.stored.iter().enumerate() {
@@ -104,6 +107,27 @@ impl RemoteRows for ClusterRows<'_, '_> {
     }
 
     fn objects(&mut self, column: &str, url: &Text) -> Result<Cells, Failure> {
-        Transfers::of(&self.options)?.rows(self.builder.connection, self.builder.notes, column, url)
+        let DraftBuilder {
+            connection,
+            notes,
+            objects,
+            ..
+        } = self.builder;
+        let url = transfer::checked_source(url, "--each-file")?;
+
+        let mut cells = Vec::new();
+        for object in Transfers::of(&self.options)?.list_one(connection, *notes, url)? {
+            cells.push(object.url.clone().into_bytes());
+            let path = String::new();
+            objects
+                .by_url
+                .insert(object.url.clone(), vec![RemoteObject { path, ..object }]);
+        }
+        Ok((vec![column.to_owned()], cells))
+    }
+
+    fn download(&mut self, url: &Text) -> Result<Vec<u8>, Failure> {
+        let url = transfer::checked_source(url, "the table")?;
+        Transfers::of(&self.options)?.download(self.builder.connection, self.builder.notes, url)
     }
 }

@@ -1,16 +1,20 @@
 //! The files that belong to single chunks: those of `--each-file`, and paths with a column in them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
 use client::JobRequest;
 use client::report::Failure;
 use client::request::Text;
-use wire::job::{ChunkInput, STDIN_PATH, as_path, can_be_covered, check_path};
+use wire::bytes_text;
+use wire::job::{
+    ChunkInput, ChunkValues, RowUrl, STDIN_PATH, TableRow, as_path, can_be_covered, check_path,
+    is_url,
+};
 
 use super::{Here, LocalOptions};
-use crate::local::refuse_url;
 use crate::table::LocalRows;
+use crate::transfer::split_target;
 use crate::view::places::lift;
 
 /// Maximum number of directories outside the folder that are mounted. If there are more, their
@@ -26,6 +30,8 @@ pub(crate) struct ChunkFiles {
     pub at_own_paths: BTreeSet<PathBuf>,
     /// The other paths, in the working directory, at which chunks find files and objects.
     pub targets: BTreeSet<PathBuf>,
+    /// The URLs of all chunks. Those that must be a single object have `true`.
+    pub urls: BTreeMap<String, bool>,
     /// True if a path works only if the current directory appears at its own.
     pub needs_own_path: bool,
 }
@@ -38,30 +44,51 @@ impl ChunkFiles {
         here: &Here,
     ) -> Result<Self, Failure> {
         let inputs = inputs_of(request, rows, options)?;
-        let has_files = !inputs.is_empty() || !rows.object_columns.is_empty();
 
         let mut found = Self::default();
-        rows.for_each(if has_files { u64::MAX } else { 0 }, |values| {
-            for ChunkInput { path, to } in &inputs {
-                let to = to.as_ref().map(|to| values.argument(to));
-                found.add(as_path(&values.argument(path)), to.as_deref(), here)?;
+        rows.for_each(if inputs.is_empty() { 0 } else { u64::MAX }, |values| {
+            let mut urls = Vec::new();
+            for input in &inputs {
+                match input.url_of(values) {
+                    Some(url) => urls.push(url),
+                    None => {
+                        let to = input.to.as_ref().map(|to| values.argument(to));
+                        found.add(as_path(&values.argument(&input.path)), to.as_deref(), here)?;
+                    }
+                }
             }
-
-            let objects = rows.object_columns.iter();
-            let objects = objects.filter_map(|column| values.row.cell(column));
-            found
-                .targets
-                .extend(objects.map(|it| as_path(it).to_owned()));
-            Ok(())
+            found.add_urls(urls)
         })?;
         Ok(Self { inputs, ..found })
     }
 
+    /// Adds the URLs of one chunk.
+    fn add_urls(&mut self, urls: Vec<RowUrl>) -> Result<(), Failure> {
+        for RowUrl { url, to, .. } in &urls {
+            let is_in_the_way =
+                |it: &&RowUrl| it.url != *url && as_path(to).starts_with(as_path(&it.to));
+            if let Some(other) = urls.iter().find(is_in_the_way) {
+                let message = format!(
+                    "{} and {url} would both be at {}",
+                    other.url,
+                    bytes_text(&other.to)
+                );
+                return Err(
+                    Failure::usage(message).hint("Give each a path, as in --input '{r1}:one.fq'")
+                );
+            }
+
+            if to != STDIN_PATH {
+                check_path(to)
+                    .map_err(|error| Failure::usage(format!("{url} cannot be a file: {error}")))?;
+                self.targets.insert(as_path(to).to_owned());
+            }
+            *self.urls.entry(url.clone()).or_default() |= to == STDIN_PATH;
+        }
+        Ok(())
+    }
+
     fn add(&mut self, path: &Path, to: Option<&[u8]>, here: &Here) -> Result<(), Failure> {
-        refuse_url(
-            path,
-            "To give each chunk its own object, use --each-file with a pattern such as 's3://BUCKET/*.csv'",
-        )?;
         let is_name = |component: &Component<'_>| matches!(component, Component::Normal(_));
         let mut from_first_name = path.components().skip_while(|it| !is_name(it));
         if from_first_name.any(|component| component == Component::ParentDir) {
@@ -115,7 +142,8 @@ fn inputs_of(
     }));
 
     // With a shared directory, the workers have these files.
-    for column in rows.file_columns.iter().filter(|_| request.cwd.is_none()) {
+    let local = rows.file_columns.iter().filter(|_| request.cwd.is_none());
+    for column in local.chain(&rows.url_columns) {
         let input = ChunkInput {
             path: format!("{{{column}}}").into(),
             to: None,
@@ -125,15 +153,6 @@ fn inputs_of(
         }
     }
 
-    for column in &rows.object_columns {
-        let path = format!("{{{column}}}");
-        if inputs.iter().any(|input| input.path == path.as_bytes()) {
-            let message = format!("{path} is an object, and cannot be given to --stdin or --input");
-            return Err(Failure::usage(message).hint(format!(
-                "The program finds it at {path}. For standard input: --shell 'PROGRAM < {path}'"
-            )));
-        }
-    }
     Ok(inputs)
 }
 
@@ -171,8 +190,25 @@ pub(super) fn unreachable_files() -> Failure {
         .hint("Run zg in a directory that contains the files, and use relative paths")
 }
 
+/// A row as its program gets it: a URL that is one of these `inputs` is the path of its objects.
+pub fn row_with_paths(inputs: &[Text], values: &ChunkValues<'_>) -> TableRow {
+    let urls = inputs.iter().filter_map(|word| parse(word).url_of(values));
+
+    let mut row = values.row.clone();
+    row.replace_urls(&Vec::from_iter(urls), None);
+    row
+}
+
 /// Parses `SRC[:DST]`.
 fn parse(word: &Text) -> ChunkInput {
+    if let Some(url) = str::from_utf8(&word.0).ok().filter(|_| is_url(&word.0)) {
+        let (url, to) = split_target(url);
+        return ChunkInput {
+            path: url.into(),
+            to: to.map(Vec::from),
+        };
+    }
+
     match word.0.iter().rposition(|byte| *byte == b':') {
         Some(at) => ChunkInput {
             path: word.0[..at].to_vec(),

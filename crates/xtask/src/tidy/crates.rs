@@ -14,7 +14,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("content", &["node", "wire"]),
     ("stream", &["node", "wire"]),
     ("image", &[]),
-    ("remote", &["content"]),
+    ("remote", &["content", "wire"]),
     ("ledger", &["wire"]),
     ("master", &["ledger", "content", "node", "wire"]),
     ("loadbalancer", &["content", "node", "wire"]),

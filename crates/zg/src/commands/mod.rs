@@ -31,6 +31,7 @@ mod service;
 mod shell;
 mod slurm;
 mod status;
+mod store;
 mod submit;
 mod task;
 mod token;
@@ -89,6 +90,9 @@ pub enum TopLevelCommand {
     /// Manage passwords and keys that jobs get as variables
     #[command(subcommand)]
     Secret(secret::SecretCommand),
+    /// Manage the endpoints and keys of your buckets in S3
+    #[command(subcommand)]
+    Store(store::StoreCommand),
     Usage(usage::UsageCommand),
     /// Limit what accounts and projects may use in a month
     #[command(subcommand)]
@@ -170,6 +174,7 @@ impl TopLevelCommand {
             Self::Login(command) => command.execute(context),
             Self::Token(command) => command.execute(context),
             Self::Secret(command) => command.execute(context),
+            Self::Store(command) => command.execute(context),
             Self::Usage(command) => command.execute(context),
             Self::Budget(command) => command.execute(context),
             Self::Project(command) => command.execute(context),

@@ -4,7 +4,7 @@ use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use client::escape::printable;
 use client::report::Failure;
-use client::selected::not_finished;
+use client::selected::{not_finished, result_pages};
 use client::{ChunkSelector, ClientError, Connection, RemainsChoice, ResultPages, ResultSelector};
 use terminal::context::CommandResult;
 use terminal::output::{Output, eprint};
@@ -32,20 +32,31 @@ pub fn results_parser() -> impl TypedValueParser<Value = ResultSelector> {
 impl Selection {
     /// The selected job. A graph can be selected only as a whole.
     pub fn find(&self, connection: &mut Connection) -> Result<JobRecord, ClientError> {
-        let ChunkSelector { job, chunks, state } = &self.results.chunks;
-        let is_whole = chunks.is_none()
-            && state.is_none()
-            && self.attempt.is_none()
-            && self.results.pattern.is_none();
-        if is_whole {
+        let job = &self.results.chunks.job;
+        if self.is_whole() {
             connection.job_or_graph(job)
         } else {
             connection.job(job)
         }
     }
 
-    pub fn remains(&self) -> RemainsChoice {
-        RemainsChoice::Attempt(self.attempt)
+    /// The selected results of a job, in the directories that its rows name.
+    pub fn pages<'a>(
+        &'a self,
+        connection: &mut Connection,
+        job: &'a JobRecord,
+    ) -> Result<ResultPages<'a>, Failure> {
+        let mut pages = result_pages(job, &self.results, RemainsChoice::Attempt(self.attempt))?;
+        pages.names = connection.directory_names(job)?;
+        Ok(pages)
+    }
+
+    pub fn is_whole(&self) -> bool {
+        let ChunkSelector { chunks, state, .. } = &self.results.chunks;
+        chunks.is_none()
+            && state.is_none()
+            && self.attempt.is_none()
+            && self.results.pattern.is_none()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use client::escape::printable;
-use client::report::Failure;
+use client::report::{Failure, Notes};
 use client::selected::find_chunk;
 use client::{ClientError, Connection, OutputCursor, Submitted, shape};
 use submit::transfer::transfer_reason;
@@ -236,12 +236,35 @@ pub fn wait_for_transfers(
     connection: &mut Connection,
     output: &Output,
     transfers: &[Submitted],
-) -> Result<(), Failure> {
+) -> Result<bool, Failure> {
+    let mut are_complete = true;
     for transfer in transfers {
         let record = connection.job_by_id(transfer.job)?;
         let ended = wait_all(connection, output, &record, None)?;
         if ended.counts.failed + ended.counts.canceled > 0 {
             return Err(failure_of(connection, &ended)?);
+        }
+
+        are_complete &= ended.counts.aborted == 0;
+        print_warnings(connection, output, &ended)?;
+    }
+    Ok(are_complete)
+}
+
+/// Prints the warnings of a transfer's first chunk. Only that of a manifest has any.
+fn print_warnings(
+    connection: &mut Connection,
+    output: &Output,
+    job: &JobRecord,
+) -> Result<(), Failure> {
+    let chunk = connection.chunks_from(job.job, 0, 1)?.pop();
+    let Some(stderr) = chunk.and_then(|it| it.result?.bundle?.stderr()) else {
+        return Ok(());
+    };
+
+    for line in connection.read_bytes(stderr)?.split(|byte| *byte == b'\n') {
+        if line.starts_with(b"warning: ") {
+            output.warn(&printable(line));
         }
     }
     Ok(())

@@ -342,6 +342,9 @@ pub struct Expiry {
     /// Deletes files that have been unused since before this time.
     #[bilrost(3)]
     pub files_before: WallTime,
+    /// Deletes the contents of results that were written to a store.
+    #[bilrost(4)]
+    pub drops_written: bool,
 }
 
 /// Reports why a request is invalid. The text is sent to the client.

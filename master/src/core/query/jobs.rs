@@ -108,6 +108,7 @@ impl Core {
             finished_at: ended,
             name: graph.name.clone(),
             command: format!("{} jobs", graph.num_jobs).into_bytes(),
+            stored: None,
             files_lost: parts.iter().map(|job| job.files_lost).sum(),
             owner: graph.owner,
             num_jobs: Some(graph.num_jobs),
@@ -132,11 +133,15 @@ impl Core {
         let files_lost = if lost.is_empty() {
             0
         } else {
-            job.references()
-                .iter()
-                .filter(|file| lost.contains(file))
-                .count()
+            let files = self.state.files.with_contents(job.references());
+            files.iter().filter(|file| lost.contains(file)).count()
         };
+
+        let stored = self.is_storage_full.then(|| {
+            let files = self.state.files.with_contents(job.references()).into_iter();
+            let files = files.filter_map(|file| self.state.files.get(file));
+            files.map(|file| file.length).sum()
+        });
 
         let number_of = |other| Some(self.state.jobs.get(&other)?.number);
         let awaited = |on: &Dependency| {
@@ -160,6 +165,7 @@ impl Core {
             array: job.settings.array.clone(),
             command: job.settings.command.clone(),
             files_lost: files_lost as u64,
+            stored,
             owner: job.owner,
             control: job.control,
             blocked: job.count_open(&job.dependencies.blocked()),

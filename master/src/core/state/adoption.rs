@@ -2,9 +2,9 @@
 //! run.
 //!
 //! The client supplies the records, because the older ones are on storage, where a master cannot
-//! read them while it applies an entry. It gains nothing by lying: both jobs are its own, the
-//! chunks must have finished, their files must belong to the earlier job, and adopted results are
-//! not paid for.
+//! read them while it applies an entry. It gives them the indexes that their rows have in the new
+//! job. It gains nothing by lying: both jobs are its own, the files must belong to the earlier job,
+//! and adopted results are not paid for.
 
 use std::collections::BTreeSet;
 
@@ -72,9 +72,6 @@ impl State {
         if job.owner != earlier.owner {
             return refused("they have different owners");
         }
-        if job.settings.array.parts != earlier.settings.array.parts {
-            return refused("their arrays differ");
-        }
         let is_compared = job.settings.redundancy.is_some()
             || job.settings.copy.is_some()
             || !job.copies.is_empty();
@@ -93,8 +90,7 @@ impl State {
                 .result
                 .and_then(|result| result.bundle)
                 .map(|bundle| bundle.file);
-            let is_finished = earlier.ended_state(record.chunk) == Some(ChunkState::Finished);
-            if !is_finished || file.is_some_and(|file| !earlier.files.contains(&file)) {
+            if file.is_some_and(|file| !earlier.files.contains(&file)) {
                 return refused("that job has no such result");
             }
             files.extend(file);

@@ -12,14 +12,14 @@ impl State {
         if self.jobs[&id].shared_with.is_empty() {
             return;
         }
-        for file in files {
+        for file in self.files.with_contents(files) {
             self.shared_files.entry(file).or_default().insert(id);
         }
     }
 
     /// Withdraws the read access that sharing this job gave to these files.
     pub(super) fn hide_files(&mut self, id: JobId, files: impl IntoIterator<Item = FileId>) {
-        for file in files {
+        for file in self.files.with_contents(files) {
             if let Some(jobs) = self.shared_files.get_mut(&file) {
                 jobs.remove(&id);
                 if jobs.is_empty() {

@@ -67,7 +67,7 @@ pub struct TrackedFile {
     /// True if the file was deleted on request, rather than by expiry.
     #[bilrost(9)]
     pub is_removed: bool,
-    /// The files that a tree contains, sorted.
+    /// The files that a tree contains, sorted. For results, their `ContentsFile` until it is dropped.
     #[bilrost(tag(10), encoding(packed))]
     pub parts: Vec<FileId>,
     /// The accounts that may use the file because they stored it, directly or through their jobs.
@@ -273,6 +273,30 @@ impl FileTable {
             .map(|(tree, _)| *tree)
             .chain([id])
             .collect()
+    }
+
+    /// The file with the contents of the results in this one, unless that was dropped.
+    pub fn contents_of(&self, id: FileId) -> Option<FileId> {
+        let file = self
+            .get(id)
+            .filter(|file| file.class == FileClass::Result)?;
+        file.parts.first().copied()
+    }
+
+    /// These files, and their `contents_of`.
+    pub fn with_contents(&self, files: impl IntoIterator<Item = FileId>) -> Vec<FileId> {
+        let both = |file| [Some(file), self.contents_of(file)];
+        files.into_iter().flat_map(both).flatten().collect()
+    }
+
+    /// Deletes the `contents_of` a file, which has some, and returns their id.
+    pub fn drop_contents(&mut self, id: FileId, stamp: WallTime) -> FileId {
+        let contents = self.change(id, |file| file.parts.remove(0));
+        let contents = contents.expect("the file exists");
+
+        self.release(contents, stamp);
+        self.remove(contents, stamp).expect("a part exists");
+        contents
     }
 
     /// True if the tree lists the file.

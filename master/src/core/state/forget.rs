@@ -172,7 +172,7 @@ impl State {
 
     /// Deletes those of the given files that are unreferenced job outputs.
     fn delete_unused(&mut self, files: impl IntoIterator<Item = FileId>) {
-        for file in files {
+        for file in self.files.with_contents(files) {
             let is_unused = |known: &TrackedFile| {
                 known.class != FileClass::Input
                     && known.idle_since().is_some_and(|since| since <= self.stamp)
@@ -215,7 +215,15 @@ impl State {
             self.forget(*job)?;
         }
         let remains = self.drop_remains(expiry.remains_before);
-        Ok(old.len() as u64 + remains + self.files.condemn_idle(expiry.files_before, self.stamp))
+        let written = if expiry.drops_written {
+            self.drop_written()
+        } else {
+            0
+        };
+        Ok(old.len() as u64
+            + remains
+            + written
+            + self.files.condemn_idle(expiry.files_before, self.stamp))
     }
 
     /// Jobs that ended before this time and still have remains.

@@ -85,7 +85,13 @@ impl JobSettings {
     }
 
     pub fn is_transfer(&self) -> bool {
-        self.command.split(|byte| *byte == b' ').next() == Some(TRANSFER_NAME)
+        self.transfer_verb().is_some()
+    }
+
+    /// `None` unless the job is a transfer.
+    pub(super) fn transfer_verb(&self) -> Option<&[u8]> {
+        let mut words = self.command.split(|byte| *byte == b' ');
+        (words.next() == Some(TRANSFER_NAME)).then(|| words.next().unwrap_or_default())
     }
 
     pub fn new(spec: &JobSpec, additions: &JobAdditions, chunk_count: u32) -> Self {
@@ -106,9 +112,8 @@ impl JobSettings {
                 Some(service) => service.secrets.clone().into_iter().collect(),
                 None => spec
                     .command
-                    .secrets
-                    .iter()
-                    .map(|name| (name.clone(), name.clone()))
+                    .needed_secrets()
+                    .map(|name| (name.clone(), name))
                     .collect(),
             },
             has_host_options: spec.has_host_options(),

@@ -3,7 +3,7 @@
 
 use wire::record::ChunkItem;
 use wire::run::Alike;
-use wire::{AccountId, JobId, Lost, NodeId, StatusState};
+use wire::{AccountId, FileClass, JobId, Lost, NodeId, StatusState};
 
 use super::super::entry::ResultBatch;
 use super::job::{ChunkHolder, JobChanges, Release};
@@ -101,11 +101,24 @@ impl State {
     /// Records the files of a batch, and keeps those that hold accepted results or remains.
     fn keep_result_files(&mut self, results: &ResultBatch, has_changed: bool, has_remains: bool) {
         let id = results.job;
+        let mut contents = None;
         for file in &results.files {
+            // Contents come just before the file of their bundle. A repeated batch must not add
+            // them again after they were dropped.
+            let is_new = self.files.get(file.file).is_none();
+            let parts = contents
+                .take()
+                .filter(|_| is_new && file.class == FileClass::Result);
+
             // If two files have the same uuid but different content, the first one stays.
-            if self.files.store(file, &[], self.stamp).is_err() {
+            if self
+                .files
+                .store(file, parts.as_slice(), self.stamp)
+                .is_err()
+            {
                 continue;
             }
+            contents = (file.class == FileClass::Contents).then_some(file.file);
             let job = &self.jobs[&id];
             self.files.hold(file.file, job.owner);
 

@@ -3,7 +3,7 @@
 //!
 //! `audience` is whom the worker's invitation lets it serve.
 
-use wire::{Audience, FileId, JobId, NodeId};
+use wire::{Audience, FileClass, FileId, JobId, NodeId};
 
 use super::{AcceptedJob, State};
 
@@ -42,9 +42,15 @@ impl State {
     /// True if a live job that such workers serve needs this file: as an input, as a part
     /// of one, as a result that it uses, or as the remains of an earlier attempt.
     pub fn is_file_needed(&self, audience: Audience, file: FileId) -> bool {
+        let is_contents = self
+            .files
+            .get(file)
+            .is_some_and(|it| it.class == FileClass::Contents);
         let has_made = |job: &AcceptedJob| {
             job.remains.files.contains(&file)
                 || job.files.contains(&file) && job.definition_file != Some(file)
+                // Only the index of a result has the hash of its contents.
+                || is_contents && self.files.has_hold(file, job.owner)
         };
         self.served_jobs(audience).any(|job| {
             job.readable_files()

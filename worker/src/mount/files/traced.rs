@@ -66,7 +66,7 @@ impl<K: Kernel> FileServer<K> {
         &self,
         number: u64,
         from: u64,
-        add: &mut dyn FnMut(u64, &[u8], &Attr, Validity) -> bool,
+        mut add: impl FnMut(u64, &[u8], &Attr, Validity) -> bool,
     ) -> bool {
         let inode = self.inode_of(number);
         let inodes = self.inodes();

@@ -16,6 +16,7 @@ use wire::view::{Copying, JobView, ViewOrigin};
 use wire::{ChunkRange, EntryKind, Hash, Record};
 
 use super::layout::stored_input;
+use super::objects::{PlacedObject, objects_of};
 use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
 use crate::listing::{Listing, PAGE_CHUNKS};
@@ -200,6 +201,14 @@ impl Stager {
                     run.row.cell(column).unwrap_or_default(),
                     &before.to_le_bytes(),
                 ],
+            );
+        }
+
+        for PlacedObject { to, object } in objects_of(run)? {
+            let size = object.size.unwrap_or(u64::MAX).to_le_bytes();
+            key.add(
+                "object",
+                &[&to, object.url.as_bytes(), object.version.as_bytes(), &size],
             );
         }
 

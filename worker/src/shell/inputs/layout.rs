@@ -139,8 +139,13 @@ impl Stager {
 
         if let Some(cache) = &job.spec.cache {
             staged.cached = Some(self.cached_job(job, cache, &files)?);
-            staged.repeats = self.row_repeats(job)?;
         }
+        if job.spec.cache.is_some() || job.spec.write_order().is_some() {
+            let factors = self.stored_factors(job)?;
+            staged.repeats =
+                RowRepeats::find(&job.spec.table, |at| Ok::<_, String>(&factors[&at]))?;
+        }
+        staged.objects = self.object_list(job)?;
         let Some(spec) = &job.spec.project.view else {
             return Ok((InputLayout::new(job, files, isolation), staged));
         };
@@ -172,6 +177,10 @@ impl Stager {
     /// The inputs that only this run's chunk has, at the places that they have without a view. They
     /// are the same on all kinds of workers.
     pub(super) fn chunk_inputs(&self, run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
+        if let Some(order) = run.job.spec.write_order() {
+            return self.put_inputs(run, order);
+        }
+
         let mut files = self.result_files(&run.job, Some(run.chunk))?;
         files.extend(match &run.staged.view {
             Some(view) => view.moved_row_inputs(run)?,
@@ -230,16 +239,25 @@ impl Stager {
         factors
     }
 
-    fn row_repeats(&self, job: &JobDetails) -> Result<RowRepeats, InputError> {
-        RowRepeats::find(&job.spec.table, |position| self.whole_factor(job, position))
+    /// Reads all stored factors of the job's table, by their positions.
+    pub(super) fn stored_factors(
+        &self,
+        job: &JobDetails,
+    ) -> Result<BTreeMap<usize, Vec<u8>>, InputError> {
+        let mut factors = BTreeMap::new();
+        for position in 0..job.spec.table.factors.len() {
+            if let Some(factor) = factor_input(job, position) {
+                factors.insert(position, self.read_whole(job.id, &factor)?);
+            }
+        }
+        Ok(factors)
     }
 
-    fn whole_factor(&self, job: &JobDetails, position: usize) -> Result<Vec<u8>, InputError> {
-        let factor = factor_input(job, position).expect("the spec was checked");
-        self.context.cache.need_for(job.id, factor.address.file);
+    pub(super) fn read_whole(&self, job: JobId, input: &InputFile) -> Result<Vec<u8>, InputError> {
+        self.context.cache.need_for(job, input.address.file);
 
         let mut bytes = Vec::new();
-        self.open_wanted(factor.wanted())?.read_to_end(&mut bytes)?;
+        self.open_wanted(input.wanted())?.read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
@@ -268,7 +286,7 @@ fn row_inputs(run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
     let spec = &run.job.spec;
 
     let mut files = Vec::new();
-    for wanted in &spec.project.chunk_inputs {
+    for wanted in run.local_inputs() {
         let tree = run
             .staged
             .chunk_files

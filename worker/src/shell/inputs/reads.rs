@@ -164,7 +164,7 @@ impl<'a> RunReads<'a> {
             Access::ChunkCount => key.add("count", &[&self.run.job.chunk_count.to_le_bytes()]),
             Access::Entry | Access::Attributes => self.add_entry(&mut key, access, path)?,
             Access::Listing | Access::Tree => return self.found_in_directory(access, path),
-            Access::Machine => return None,
+            Access::Machine | Access::Dropped => return None,
         }
         Some(key.finish())
     }
@@ -292,7 +292,8 @@ impl<'a> RunReads<'a> {
                 | Access::Attributes
                 | Access::Listing
                 | Access::ChunkNumber
-                | Access::ChunkCount => {}
+                | Access::ChunkCount
+                | Access::Dropped => {}
             }
         }
 

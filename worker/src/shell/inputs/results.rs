@@ -17,7 +17,7 @@ use super::masters::MasterQueries;
 use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
 use crate::listing::{
-    PAGE_CHUNKS, Placed, StoredReader, compose, outputs_of, outputs_of_all, restore,
+    PAGE_CHUNKS, Placed, StoredReader, check_contents, compose, outputs_of_each, restore,
 };
 use crate::shell::directory::place_of;
 use crate::supply::InputError;
@@ -33,6 +33,11 @@ impl Stager {
         job: &JobDetails,
         chunk: Option<u32>,
     ) -> Result<Vec<InputFile>, InputError> {
+        // See `put_inputs`.
+        if job.spec.write_order().is_some() {
+            return Ok(Vec::new());
+        }
+
         let number = chunk.map(|chunk| job.spec.array.number(chunk));
         let file = |wanted: &ResultInput| {
             let masters = self.masters()?;
@@ -63,7 +68,7 @@ impl Stager {
         number: Option<u64>,
     ) -> Result<InputFile, InputError> {
         if wanted.is_merged {
-            return self.merged_results(job, &wanted.to);
+            return self.tree_of(&self.merged_outputs(job)?, &wanted.to);
         }
 
         let is_array = job.array.directory(0).is_some();
@@ -74,21 +79,7 @@ impl Stager {
             None => split_chunk_number(&wanted.path)?,
         };
 
-        let chunk = job
-            .array
-            .index(number)
-            .ok_or_else(|| format!("it has no chunk {number}"))?;
-        let record = match masters.chunk(job.job, chunk)? {
-            Some(record) => record,
-            None => self.archived(masters, job, chunk)?,
-        };
-        if !record.state.is_terminal() {
-            return Err(format!("chunk {number} has not ended").into());
-        }
-
-        let bundle = record.result.and_then(|result| result.bundle);
-        let reader = self.reader();
-        let outputs = bundle.map_or(Ok(Vec::new()), |bundle| outputs_of(&bundle, &reader))?;
+        let (state, outputs) = self.chunk_outputs(job, number)?;
         if path.is_empty() {
             return self.tree_of(&outputs, &wanted.to);
         }
@@ -103,7 +94,7 @@ impl Stager {
         let is_directory = found.is_some_and(|(_, entry, _)| entry.kind == EntryKind::Directory)
             || outputs.iter().any(|(name, ..)| name.starts_with(&below));
         if !is_directory {
-            let state = if record.state == ChunkState::Finished {
+            let state = if state == ChunkState::Finished {
                 ""
             } else {
                 " (the chunk did not finish)"
@@ -120,6 +111,28 @@ impl Stager {
         self.tree_of(&inner, &wanted.to)
     }
 
+    /// The state and the outputs of the chunk with this number, which must have ended.
+    pub(super) fn chunk_outputs(
+        &self,
+        job: &JobRecord,
+        number: u64,
+    ) -> Result<(ChunkState, Vec<Placed>), InputError> {
+        let masters = self.masters()?;
+        let chunk = job.array.index(number);
+        let chunk = chunk.ok_or_else(|| format!("it has no chunk {number}"))?;
+        let record = match masters.chunk(job.job, chunk)? {
+            Some(record) => record,
+            None => self.archived(masters, job, chunk)?,
+        };
+        if !record.state.is_terminal() {
+            return Err(format!("chunk {number} has not ended").into());
+        }
+
+        let bundle = record.result.and_then(|result| result.bundle);
+        let outputs = outputs_of_each(bundle.as_slice(), &self.reader())?;
+        Ok((record.state, outputs.concat()))
+    }
+
     /// Makes an input of one output file. A file with holes is rebuilt in the cache.
     fn file_of(
         &self,
@@ -127,6 +140,8 @@ impl Stager {
         place: Option<FileAddress>,
         to: &[u8],
     ) -> Result<InputFile, InputError> {
+        check_contents([entry].into_iter(), &self.reader())?;
+
         let to = place_of(to);
         let file = match place.filter(|_| entry.holes.is_empty()) {
             Some(address) => InputFile::new(address, to),
@@ -134,13 +149,7 @@ impl Stager {
                 let file = FileId::of(entry.hash);
                 self.context.cache.keep_for(self.job, file);
                 restore(entry, place, &self.reader())?;
-                // Only the cache has this file, and serves it only to those who know its hash.
-                let whole = InputFile::new(FileAddress { file, piece: None }, to);
-                InputFile {
-                    hash: Some(entry.hash),
-                    file_length: Some(entry.length),
-                    ..whole
-                }
+                InputFile::of_cached(entry.hash, entry.length, to)
             }
         };
 
@@ -153,6 +162,16 @@ impl Stager {
     }
 
     fn tree_of(&self, outputs: &[Placed], to: &[u8]) -> Result<InputFile, InputError> {
+        check_contents(outputs.iter().map(|(_, entry, _)| entry), &self.reader())?;
+        self.unchecked_tree_of(outputs, to)
+    }
+
+    /// If contents were dropped, only reading them fails.
+    pub(super) fn unchecked_tree_of(
+        &self,
+        outputs: &[Placed],
+        to: &[u8],
+    ) -> Result<InputFile, InputError> {
         let reader = self.reader();
         for (_, entry, place) in outputs
             .iter()
@@ -166,11 +185,10 @@ impl Stager {
         Ok(InputFile::of_tree(compose(outputs, &reader)?, place_of(to)))
     }
 
-    /// Returns one directory with the files of all finished chunks. Fails if two chunks differ at
-    /// the same path.
-    fn merged_results(&self, job: &JobRecord, to: &[u8]) -> Result<InputFile, InputError> {
+    /// The bundles of a job's finished chunks that have files, by index.
+    pub(super) fn finished_bundles(&self, job: JobId) -> Result<BTreeMap<u32, Bundle>, InputError> {
         let mut bundles = BTreeMap::new();
-        self.for_each_record(job.job, |record| {
+        self.for_each_record(job, |record| {
             let bundle = record
                 .result
                 .and_then(|result| result.bundle)
@@ -182,7 +200,12 @@ impl Stager {
             );
         })?;
 
-        let bundles: Vec<Bundle> = bundles.into_values().collect();
+        Ok(bundles)
+    }
+
+    /// The files of all finished chunks. Fails if two chunks differ at the same path.
+    pub(super) fn merged_outputs(&self, job: &JobRecord) -> Result<Vec<Placed>, InputError> {
+        let bundles: Vec<Bundle> = self.finished_bundles(job.job)?.into_values().collect();
         let mut merged: BTreeMap<Vec<u8>, Placed> = BTreeMap::new();
         let conflict = |name: &[u8]| {
             format!(
@@ -191,7 +214,7 @@ impl Stager {
             )
         };
         for page in bundles.chunks(PAGE_CHUNKS as usize) {
-            for output in outputs_of_all(page, &self.reader())? {
+            for output in outputs_of_each(page, &self.reader())?.concat() {
                 let content =
                     |(_, entry, _): &Placed| (entry.kind, entry.hash, entry.target.clone());
                 match merged.get(&output.0) {
@@ -214,7 +237,7 @@ impl Stager {
             }
         }
 
-        self.tree_of(&merged.into_values().collect::<Vec<Placed>>(), to)
+        Ok(merged.into_values().collect())
     }
 
     /// Calls `visit` with the record of each chunk of a job, in any order. One that is just being

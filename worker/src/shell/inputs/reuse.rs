@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use wire::job::{CacheMark, JobCache};
-use wire::reads::{Read, ReadRecord};
+use wire::reads::{Access, Read, ReadRecord};
 use wire::result::Bundle;
 use wire::{ChunkState, Hash};
 
@@ -105,7 +105,20 @@ impl Stager {
             let Some(record) = self.stored_record(bundle, key) else {
                 break;
             };
-            let Some(changed) = reads.first_change(&record.reads, &miss.named) else {
+            let mut changed = reads.first_change(&record.reads, &miss.named);
+            if changed.is_none()
+                && !self
+                    .masters()?
+                    .deleted(record.contents.as_slice())?
+                    .is_empty()
+            {
+                changed = Some(Read {
+                    access: Access::Dropped,
+                    path: Vec::new(),
+                    found: None,
+                });
+            }
+            let Some(changed) = changed else {
                 found = Some(*bundle);
                 break;
             };

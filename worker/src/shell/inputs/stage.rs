@@ -17,10 +17,11 @@ use node::channel::Outbox;
 use node::disk::free_bytes;
 use node::remove::remove_tree;
 use rustix::process::geteuid;
-use sandbox::SharedInputs;
+use sandbox::{SLOT, SharedInputs};
 use wire::array_results::ArrayResults;
-use wire::job::{JobTable, RowRepeats, TableRow, as_path, piece_of};
+use wire::job::{JobTable, ObjectList, RowRepeats, TableRow, as_path, piece_of};
 use wire::limit::{BLOCK_SIZE, MIB};
+use wire::store::STORES_VARIABLE;
 use wire::tree::{EntryTime, SIZE_MAX, Tree, TreeFile};
 use wire::view::Copying;
 use wire::{Duration, FileAddress, FileId, Hash, JobId};
@@ -30,6 +31,7 @@ use super::copied_view::{CopiedView, SparseFile};
 use super::layout::InputLayout;
 use super::machine::{self, Unfit};
 use super::masters::MasterQueries;
+use super::objects::{FetchedObjects, take_stores, urls_of};
 use super::read_hints::ReadHints;
 use super::reuse::CachedJob;
 use super::secrets::RecentSecrets;
@@ -111,8 +113,10 @@ pub(crate) struct StagedJob {
     pub(crate) modified: EntryTime,
     /// Set if the job is cached.
     pub(super) cached: Option<CachedJob>,
-    /// Empty unless the job is cached.
+    /// Empty unless the job is cached, or writes results.
     pub(super) repeats: RowRepeats,
+    /// What the URLs of its rows name.
+    pub(super) objects: ObjectList,
     /// Why this machine cannot run the job's software.
     pub(crate) unfit: Option<Unfit>,
 }
@@ -166,6 +170,7 @@ pub(crate) struct StagingContext {
     pub(crate) images: Arc<Images>,
     pub(crate) software: Arc<WrittenSoftware>,
     pub(crate) secrets: Arc<RecentSecrets>,
+    pub(crate) objects: Arc<FetchedObjects>,
     pub(crate) supplier: Supplier,
     /// `None` if inputs are copied to the job's directory instead.
     pub(crate) mount: Option<Arc<Mount>>,
@@ -201,52 +206,39 @@ impl StagingContext {
             thread::Builder::new()
                 .name("stager".into())
                 .spawn(move || {
-                    let mut stager = Stager {
-                        context,
-                        job: JobId::NIL,
-                    };
-                    while let Ok(order) = waiting.recv() {
-                        let (job, inputs, run, result) = match order {
-                            StageOrder::Job(job, isolation) => (
-                                job.id,
-                                job.id,
-                                None,
-                                stager
-                                    .run(&job, isolation)
-                                    .map(Arc::new)
-                                    .map(StagedFiles::Job),
-                            ),
-                            StageOrder::Run(run, isolation) => (
-                                run.job.id,
-                                run.inputs,
-                                Some(run.id),
-                                stager
-                                    .prepare(*run, isolation)
-                                    .map(Box::new)
-                                    .map(StagedFiles::Run),
-                            ),
-                        };
-                        if result
-                            .as_ref()
-                            .is_err_and(|error| error.kind == Disturbance::Temporary)
-                        {
-                            thread::sleep(FAILURE_PAUSE);
-                        }
-                        if done
-                            .send(StagingResult {
-                                job,
-                                inputs,
-                                run,
-                                result,
-                            })
-                            .is_err()
-                        {
-                            return;
-                        }
-                    }
+                    while let Ok(order) = waiting.recv()
+                        && context.take_on(order, &done)
+                    {}
                 })?;
         }
         Ok(orders)
+    }
+
+    /// Returns false if the worker is stopping.
+    fn take_on(&self, order: StageOrder, done: &Outbox<StagingResult>) -> bool {
+        let mut stager = Stager {
+            context: self.clone(),
+            job: JobId::NIL,
+        };
+        let (run, isolation) = match order {
+            StageOrder::Run(run, isolation) if run.job.spec.has_objects() => (run, isolation),
+            order => return done.send(stager.fulfil(order)).is_ok(),
+        };
+
+        // A download may take hours. Its run holds a slot, which limits the number of these threads.
+        let failed = StagingResult {
+            job: run.job.id,
+            inputs: run.inputs,
+            run: Some(run.id),
+            result: Err(InputError::temporary("no thread can be started")),
+        };
+        let own = done.clone();
+        let thread = thread::Builder::new().name("objects".into());
+        let started = thread.spawn(move || {
+            own.send(stager.fulfil(StageOrder::Run(run, isolation)))
+                .is_ok()
+        });
+        started.is_ok() || done.send(failed).is_ok()
     }
 }
 
@@ -292,6 +284,34 @@ impl InputFile {
 }
 
 impl Stager {
+    fn fulfil(&mut self, order: StageOrder) -> StagingResult {
+        let staged = match order {
+            StageOrder::Job(job, isolation) => StagingResult {
+                job: job.id,
+                inputs: job.id,
+                run: None,
+                result: self
+                    .run(&job, isolation)
+                    .map(Arc::new)
+                    .map(StagedFiles::Job),
+            },
+            StageOrder::Run(run, isolation) => StagingResult {
+                job: run.job.id,
+                inputs: run.inputs,
+                run: Some(run.id),
+                result: self
+                    .prepare(*run, isolation)
+                    .map(Box::new)
+                    .map(StagedFiles::Run),
+            },
+        };
+
+        if matches!(&staged.result, Err(error) if error.kind == Disturbance::Temporary) {
+            thread::sleep(FAILURE_PAUSE);
+        }
+        staged
+    }
+
     /// Stages a job. The error says what could not be fetched.
     fn run(&mut self, job: &JobDetails, isolation: Isolation) -> Result<StagedJob, InputError> {
         self.job = job.id;
@@ -348,7 +368,7 @@ impl Stager {
     fn prepare(&mut self, mut run: ChunkRun, isolation: Isolation) -> Result<ChunkRun, InputError> {
         self.job = run.inputs;
         run.row = self.row(&run).map_err(|error| error.about("the table"))?;
-        let files = self.chunk_inputs(&run)?;
+        let mut files = self.chunk_inputs(&run)?;
 
         let staged = run.staged.clone();
         if let Some(cached) = &staged.cached {
@@ -356,6 +376,16 @@ impl Stager {
             if run.miss.is_none() {
                 return Ok(run);
             }
+        }
+
+        if run.job.spec.command.needed_secrets().next().is_some() {
+            let secrets = self.secrets(&run);
+            run.secrets = secrets.map_err(|error| error.about("the secrets"))?;
+        }
+        let stores = take_stores(&mut run);
+        files.extend(self.fetch_objects(&run, &stores)?);
+        if run.job.spec.is_transfer() {
+            run.secrets.insert(STORES_VARIABLE.into(), stores);
         }
 
         if isolation.has_inputs_for_each(&run) {
@@ -390,12 +420,23 @@ impl Stager {
             }
         }
 
-        if !run.job.spec.command.secrets.is_empty() {
-            run.secrets = self
-                .secrets(&run)
-                .map_err(|error| error.about("the secrets"))?;
-        }
+        self.replace_urls(&mut run, isolation);
         Ok(run)
+    }
+
+    /// Gives a run's program the paths of its objects in the place of their URLs.
+    fn replace_urls(&self, run: &mut ChunkRun, isolation: Isolation) {
+        let inputs = if isolation.is_confined() {
+            Path::new(SLOT).join("in")
+        } else {
+            run.own_files(&self.context.directory)
+                .join(as_path(WORK_PLACE))
+        };
+        let inputs = inputs.as_os_str().as_encoded_bytes();
+
+        let urls = urls_of(run);
+        let is_elsewhere = run.job.spec.host.cwd.is_some();
+        run.row.replace_urls(&urls, is_elsewhere.then_some(inputs));
     }
 
     /// Has the mount record which paths of the view a cached run uses.

@@ -418,7 +418,7 @@ impl StagedView {
 fn row_paths(run: &ChunkRun) -> impl Iterator<Item = (PathBuf, &ChunkInput)> {
     let spec = &run.job.spec;
     let submit_dir = as_path(spec.command.submit_dir.as_deref().unwrap_or(b"/"));
-    spec.project.chunk_inputs.iter().map(|wanted| {
+    run.local_inputs().map(|wanted| {
         let path = run.values().argument(&wanted.path);
         (submit_dir.join(as_path(&path)), wanted)
     })

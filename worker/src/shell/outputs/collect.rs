@@ -195,8 +195,8 @@ impl Shell {
         }
 
         // The packer has compared the outputs with the inputs, so its lookups count too.
-        if current.run.miss.is_some() && current.take == Some(Take::Everything) {
-            outputs.is_reusable = true;
+        outputs.is_result = current.take == Some(Take::Everything);
+        if outputs.is_reusable() {
             outputs.trace = self.inputs.take_trace(&current.run);
         }
 
@@ -308,12 +308,6 @@ pub(crate) fn pack_order(
         view: current.view_areas.clone(),
         shared_inputs: current.run.shared_inputs.clone(),
         relocation: current.relocation(slot),
-        objects: current
-            .run
-            .object_paths()
-            .map(c_string)
-            .collect::<Result<_, _>>()?,
-        objects_time_ns: current.run.objects_time_ns(),
         size_max: limits.size_max.saturating_sub(stdout + stderr),
         free_bytes_min: limits.free_bytes_min,
         may_send: false,

@@ -8,11 +8,12 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use content::{Hasher, SourcePart};
 use node::exhaustion;
 use sandbox::{PackManifest, PackedFile};
-use wire::result::{Bundle, OutputEntry, OutputIndex};
+use wire::result::{Bundle, ContentsFile, OutputEntry, OutputIndex};
 use wire::{FileId, Hash};
 
 use crate::shell::inputs::reads::ViewTrace;
@@ -23,6 +24,9 @@ const HEADS_SIZE_MAX: u64 = 32 * 1024;
 
 /// Standard output and error up to this size are kept in memory until they are confirmed, in bytes.
 pub(crate) const READ_SIZE_MAX: u64 = 16 * 1024;
+
+/// Smaller outputs are not worth a `ContentsFile`, in bytes.
+const CONTENTS_SIZE_MIN: u64 = 32 * 1024;
 
 /// The content of a stream.
 #[derive(Debug)]
@@ -114,9 +118,9 @@ pub(crate) struct RunOutputs {
     pub(crate) failure: Option<String>,
     /// True if the program is still running. Its streams are then read from its slot.
     pub(crate) is_live: bool,
-    /// True if a record of its reads is stored with the bundle, so that it can be reused.
-    pub(crate) is_reusable: bool,
-    /// What such a run has used of its view, if that was mounted.
+    /// True if its program has succeeded.
+    pub(crate) is_result: bool,
+    /// What a cached run has used of its view, if that was mounted.
     pub(crate) trace: Option<ViewTrace>,
 }
 
@@ -148,7 +152,7 @@ impl RunOutputs {
             pack: None,
             failure: None,
             is_live: false,
-            is_reusable: false,
+            is_result: false,
             trace: None,
         }
     }
@@ -157,7 +161,36 @@ impl RunOutputs {
     pub(crate) fn is_empty(&self) -> bool {
         let has_streams =
             self.stdout.length() > 0 || self.stderr.length() > 0 || self.note.is_some();
-        !has_streams && self.pack.is_none() && self.failure.is_none() && !self.is_reusable
+        !has_streams && self.pack.is_none() && self.failure.is_none() && !self.is_reusable()
+    }
+
+    /// True if a record of its reads is stored with the bundle.
+    pub(crate) fn is_reusable(&self) -> bool {
+        self.is_result && self.run.miss.is_some()
+    }
+
+    /// The parts of its `ContentsFile`. `None` if the bytes of its files belong into the bundle.
+    pub(crate) fn contents(&self, output_size_max: u64) -> Option<Vec<SourcePart>> {
+        let run = &self.run;
+        let is_written = self.is_result && run.job.spec.outputs.destination.is_some();
+        let pack = self.pack.as_ref().filter(|_| is_written)?;
+
+        let files = pack.manifest(output_size_max).ok()?.files;
+        let length: u64 = files.iter().map(|file| file.entry.stored_length()).sum();
+        if length < CONTENTS_SIZE_MIN {
+            return None;
+        }
+
+        // Equal results of other runs must not share the file, since each is written by itself.
+        let name = format!("{} {} {}", run.job.id, run.chunk, run.attempt);
+        let mut parts = self.bytes_of(&files);
+        parts.push(SourcePart::Bytes(name.into()));
+        Some(parts)
+    }
+
+    fn bytes_of(&self, files: &[PackedFile]) -> Vec<SourcePart> {
+        let part = |file: &PackedFile| self.packed(file.offset, file.entry.stored_length());
+        files.iter().filter_map(part).collect()
     }
 
     /// Bytes held in memory.
@@ -188,8 +221,13 @@ impl RunOutputs {
         streams.chain(pack)
     }
 
-    /// Turns all outputs into a bundle. The files stay in place.
-    pub(crate) fn bundle(&self, output_size_max: u64) -> PackedOutputs {
+    /// Turns all outputs into a bundle. The files stay in place. `contents` is set if their bytes
+    /// are stored already.
+    pub(crate) fn bundle(
+        &self,
+        output_size_max: u64,
+        contents: Option<Arc<ContentsFile>>,
+    ) -> PackedOutputs {
         let size_max = output_size_max;
         let read = || {
             let manifest = self
@@ -200,7 +238,12 @@ impl RunOutputs {
             io::Result::Ok((manifest.unwrap_or_default(), self.stdout.hash()?))
         };
         match exhaustion::retry(read) {
-            Ok((manifest, stdout)) => self.assemble(manifest, Some(stdout), size_max),
+            Ok((mut manifest, stdout)) => {
+                for file in &mut manifest.files {
+                    file.entry.contents.clone_from(&contents);
+                }
+                self.assemble(manifest, Some(stdout), size_max)
+            }
             Err(error) => self.without_files(format!("cannot read the outputs: {error}"), size_max),
         }
     }
@@ -269,12 +312,14 @@ impl RunOutputs {
         // The contents of `$ZG_ERROR_FILE` follow standard error.
         parts.extend(self.packed(0, error_length));
         parts.push(SourcePart::Bytes(notes.into_bytes()));
-        parts.extend(files.iter().filter_map(|PackedFile { entry, offset }| {
-            self.packed(*offset, entry.stored_length())
-        }));
+
+        let mut outputs_length = 0;
+        if files.iter().all(|file| file.entry.contents.is_none()) {
+            parts.extend(self.bytes_of(&files));
+            outputs_length = files.iter().map(|file| file.entry.stored_length()).sum();
+        }
 
         let outputs: Vec<OutputEntry> = files.into_iter().map(|file| file.entry).collect();
-        let outputs_length = outputs.iter().map(OutputEntry::stored_length).sum();
         let is_needed = stdout.is_some() && (stdout_length > 0 || !outputs.is_empty());
         let index = OutputIndex { outputs, stdout };
         let is_compared = is_needed && self.run.job.additions.copy.is_some();
@@ -362,7 +407,7 @@ mod tests {
 
     /// Returns the bundle's bytes after its index, and whether the chunk fails.
     fn bundled(outputs: &RunOutputs, size_max: u64) -> (String, bool) {
-        let packed = outputs.bundle(size_max);
+        let packed = outputs.bundle(size_max, None);
         let start = packed.bundle.index_length;
         let length = packed.length();
         let mut source = Source::new(packed.parts);

@@ -18,13 +18,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fs, thread};
 
-use content::{HolderAddress, LocalIdentity, Outline, PutError, Source};
+use content::{HolderAddress, LocalIdentity, Outline, PutError, Source, SourcePart};
 use node::Clock;
 use node::channel::{self, Outbox, RecvTimeoutError};
 use node::disk::free_bytes;
 use wire::reads::{Read, ReadRecord};
 use wire::record::StoredFile;
-use wire::result::Bundle;
+use wire::result::{Bundle, ContentsFile};
 use wire::{Duration, ErrorCode, FileClass, FileId, Hash, Instant, JobId};
 
 use super::outbox::{PackedOutputs, RunOutputs};
@@ -61,6 +61,8 @@ const FULL_PAUSE: Duration = Duration::from_secs(2);
 /// Number of attempts before such outputs are dropped, if `OutboxDisk::may_occupy_space` is true.
 /// In the meantime, other outputs are confirmed and deleted, which frees space.
 const FULL_TRIES_MAX: u32 = 4;
+/// The same for contents, for which storage makes room as others are written to a store.
+const CONTENTS_TRIES_MAX: u32 = 150;
 
 /// The main loop has closed its channels, so the uploader ends.
 struct WorkerStopping;
@@ -69,6 +71,8 @@ struct WorkerStopping;
 #[derive(Debug)]
 pub(crate) struct Uploaded {
     pub(crate) file: Option<StoredFile>,
+    /// See `Event::Uploaded`.
+    pub(crate) contents: Option<StoredFile>,
     pub(crate) parcels: Vec<Parcel>,
 }
 
@@ -99,6 +103,8 @@ pub(crate) struct Uploader {
     /// Outputs that storage has no room for, with the number of attempts.
     postponed: Vec<(Arc<RunOutputs>, u32)>,
     retry_at: Instant,
+    /// True if storage has refused contents since the last retry began.
+    lacks_room: bool,
     done: Outbox<Uploaded>,
 }
 
@@ -155,6 +161,7 @@ impl Uploader {
                     slow,
                     postponed,
                     retry_at,
+                    lacks_room: false,
                     done,
                 };
 
@@ -223,6 +230,10 @@ impl Uploader {
         if self.postponed.is_empty() || self.clock.now() < self.retry_at {
             return Ok(());
         }
+        // Contents that never fit must not hold up the others.
+        self.postponed.rotate_left(1);
+        self.lacks_room = false;
+
         for (outputs, tries) in std::mem::take(&mut self.postponed) {
             // If this is the last reference, the shell has released the outputs.
             if Arc::strong_count(&outputs) > 1 {
@@ -238,12 +249,19 @@ impl Uploader {
             of_job.iter().cloned().partition(|outputs| outputs.is_live);
         live.iter().try_for_each(|outputs| self.save(outputs))?;
 
+        let (alone, ended): (Vec<_>, Vec<_>) = ended
+            .into_iter()
+            .partition(|outputs| outputs.contents(self.output_size_max).is_some());
+        for outputs in alone {
+            self.store_one(outputs, 0)?;
+        }
+
         let mut rest = &ended[..];
         while !rest.is_empty() {
             let mut file = ResultFile::default();
             let mut taken = 0;
             while taken < rest.len() && file.length < FILE_SIZE_MIN {
-                self.add(&mut file, &rest[taken]);
+                self.add(&mut file, &rest[taken], None);
                 taken += 1;
             }
             let (together, after) = rest.split_at(taken);
@@ -253,19 +271,23 @@ impl Uploader {
         Ok(())
     }
 
-    fn add(&self, file: &mut ResultFile, outputs: &RunOutputs) {
+    fn add(&self, file: &mut ResultFile, outputs: &RunOutputs, contents: Option<ContentsFile>) {
         let stored = StoredReader {
             supplier: &self.supplier,
             cache: &*self.cache,
             timeout: PUT_TIMEOUT,
         };
         let record = outputs
-            .is_reusable
+            .is_reusable()
             .then(|| record_of(&outputs.run, outputs.trace.as_ref(), &stored));
+        let record = record.flatten().map(|record| ReadRecord {
+            contents: contents.as_ref().map(ContentsFile::file),
+            ..record
+        });
 
         file.is_save |= outputs.is_live;
-        let packed = outputs.bundle(self.output_size_max);
-        file.add(outputs.run.id, packed, record.flatten());
+        let packed = outputs.bundle(self.output_size_max, contents.map(Arc::new));
+        file.add(outputs.run.id, packed, record);
     }
 
     /// Uploads the outputs that a running program has written so far. If that fails, the next save
@@ -273,12 +295,13 @@ impl Uploader {
     fn save(&mut self, outputs: &RunOutputs) -> Result<(), WorkerStopping> {
         let run = outputs.run.id;
         let mut file = ResultFile::default();
-        self.add(&mut file, outputs);
+        self.add(&mut file, outputs, None);
         let uploaded = self.upload_file(file);
         let uploaded = uploaded.unwrap_or_else(|error| {
             tracing::warn!(run, %error, "cannot save the outputs of a running program");
             Uploaded {
                 file: None,
+                contents: None,
                 parcels: vec![Parcel {
                     run,
                     bundle: None,
@@ -308,13 +331,25 @@ impl Uploader {
     /// of them or postpones them.
     fn store_one(&mut self, outputs: Arc<RunOutputs>, tries: u32) -> Result<(), WorkerStopping> {
         let run = outputs.run.id;
-        let mut file = ResultFile::default();
-        self.add(&mut file, &outputs);
-        let uploaded = match self.upload_file(file) {
+        let contents = outputs.contents(self.output_size_max);
+        let tries_max = if contents.is_some() {
+            CONTENTS_TRIES_MAX
+        } else {
+            FULL_TRIES_MAX
+        };
+
+        // Each attempt reads all bytes, and hundreds of chunks may wait.
+        if contents.is_some() && self.lacks_room {
+            self.postponed.push((outputs, tries.saturating_add(1)));
+            return Ok(());
+        }
+
+        let uploaded = match self.upload_alone(&outputs, contents) {
             Ok(uploaded) => uploaded,
             Err(error) if is_full(&error) => {
                 let nodes = self.connections.endpoints();
-                if tries + 1 < FULL_TRIES_MAX || !self.disk.may_occupy_space(&nodes) {
+                if tries.saturating_add(1) < tries_max || !self.disk.may_occupy_space(&nodes) {
+                    self.lacks_room |= tries_max == CONTENTS_TRIES_MAX;
                     tracing::warn!(run, %error, tries, "cannot upload outputs yet: trying again");
                     self.postponed.push((outputs, tries.saturating_add(1)));
                     self.retry_at = self.clock.now() + FULL_PAUSE;
@@ -333,6 +368,31 @@ impl Uploader {
         self.done.send(uploaded).map_err(|_| WorkerStopping)
     }
 
+    /// Uploads a file with only the bundle of these outputs. Their `contents` go first.
+    fn upload_alone(
+        &mut self,
+        outputs: &RunOutputs,
+        contents: Option<Vec<SourcePart>>,
+    ) -> Result<Uploaded, PutError> {
+        let upload = |parts| self.upload_parts(parts, FileClass::Contents, true);
+        let contents = contents.map(upload).transpose()?;
+
+        let destination = outputs.run.job.spec.outputs.destination.clone();
+        let described = contents.as_ref().zip(destination);
+        let described = described.map(|(stored, destination)| ContentsFile {
+            hash: stored.hash,
+            length: stored.length,
+            destination,
+        });
+
+        let mut file = ResultFile::default();
+        self.add(&mut file, outputs, described);
+        Ok(Uploaded {
+            contents,
+            ..self.upload_file(file)?
+        })
+    }
+
     /// Uploads the streams of a run whose complete outputs could not be stored.
     fn upload_rest(&mut self, run: u64, rest: PackedOutputs) -> Uploaded {
         let mut file = ResultFile::default();
@@ -341,6 +401,7 @@ impl Uploader {
             tracing::error!(run, %error, "cannot upload standard output and error either");
             Uploaded {
                 file: None,
+                contents: None,
                 parcels: vec![Parcel {
                     run,
                     bundle: None,
@@ -361,26 +422,17 @@ impl Uploader {
         if length == 0 {
             return Ok(Uploaded {
                 file: None,
+                contents: None,
                 parcels,
             });
         }
 
-        // Outputs that cannot be read are dropped, and their chunk fails.
-        let mut source = Source::new(parts);
-        source.is_patient = true;
-
-        let (stored, outline) = self.put(&mut source)?;
         // Jobs do not read the streams of others, and the next save replaces this one.
         let has_files = parcels
             .iter()
             .filter_map(|parcel| parcel.bundle)
             .any(|bundle| bundle.outputs_length > 0);
-        if has_files
-            && !is_save
-            && let Err(error) = self.cache.keep_upload(stored.file, &mut source, &outline)
-        {
-            tracing::debug!(file = %stored.file, %error, "cannot keep an uploaded file in the cache");
-        }
+        let stored = self.upload_parts(parts, FileClass::Result, has_files && !is_save)?;
 
         for bundle in parcels
             .iter_mut()
@@ -390,13 +442,36 @@ impl Uploader {
         }
         Ok(Uploaded {
             file: Some(stored),
+            contents: None,
             parcels,
         })
     }
 
+    fn upload_parts(
+        &mut self,
+        parts: Vec<SourcePart>,
+        class: FileClass,
+        is_cached: bool,
+    ) -> Result<StoredFile, PutError> {
+        // Outputs that cannot be read are dropped, and their chunk fails.
+        let mut source = Source::new(parts);
+        source.is_patient = true;
+        let (stored, outline) = self.put(&mut source, class)?;
+
+        if is_cached && let Err(error) = self.cache.keep_upload(stored.file, &mut source, &outline)
+        {
+            tracing::debug!(file = %stored.file, %error, "cannot keep an uploaded file in the cache");
+        }
+        Ok(stored)
+    }
+
     /// Tries until the source is stored. Fails only if the source cannot be read or keeps changing,
     /// or if all storage nodes are full.
-    fn put(&mut self, source: &mut Source) -> Result<(StoredFile, Outline), PutError> {
+    fn put(
+        &mut self,
+        source: &mut Source,
+        class: FileClass,
+    ) -> Result<(StoredFile, Outline), PutError> {
         let mut changes = 0;
         let mut outline = source.outline()?;
         loop {
@@ -424,7 +499,7 @@ impl Uploader {
 
             for at in order {
                 let put = match self.connections.to(&nodes[at]) {
-                    Ok(holder) => holder.put_hashed(source, hash, FileClass::Result, timeout),
+                    Ok(holder) => holder.put_hashed(source, hash, class, timeout),
                     Err(error) => {
                         why = error.to_string();
                         continue;
@@ -489,7 +564,7 @@ fn rotated(hash: Hash, count: usize) -> impl Iterator<Item = usize> {
 /// A file that is being assembled from the bundles of several runs.
 #[derive(Default)]
 struct ResultFile {
-    parts: Vec<content::SourcePart>,
+    parts: Vec<SourcePart>,
     parcels: Vec<Parcel>,
     length: u64,
     /// True if it has the outputs of a program that is still running.
@@ -528,6 +603,6 @@ impl ResultFile {
         let place = (self.length + offset, bytes.len() as u64 - offset);
         self.first_reads.get_or_insert((record.reads, place));
         self.length += bytes.len() as u64;
-        self.parts.push(content::SourcePart::Bytes(bytes));
+        self.parts.push(SourcePart::Bytes(bytes));
     }
 }

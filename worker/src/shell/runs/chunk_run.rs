@@ -4,11 +4,12 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use content::PathPattern;
 use sandbox::relocation::Relocation;
 use sandbox::{SLOT, SharedInputs, c_path};
-use wire::job::{ChunkValues, PlaceholderValues, RESERVED_PATH, TableRow, as_path};
+use wire::job::{ChunkInput, ChunkValues, PlaceholderValues, RESERVED_PATH, TableRow, as_path};
 use wire::secret::{AssignmentProof, SecretValues};
 use wire::{Hash, JobId};
 
@@ -60,6 +61,8 @@ pub(crate) struct ChunkRun {
     pub(crate) keyed: Option<KeyedRun>,
     /// Set if its job is cached, and no earlier result fits.
     pub(crate) miss: Option<Arc<CacheMiss>>,
+    /// Set if it ends while its files are being prepared.
+    pub(crate) has_ended: Arc<AtomicBool>,
     /// Set if its job has secrets.
     pub(crate) proof: Option<AssignmentProof>,
     /// Empty once its program has started.
@@ -91,6 +94,7 @@ impl ChunkRun {
             shared_inputs: Vec::new(),
             keyed: None,
             miss: None,
+            has_ended: Arc::default(),
             proof: None,
             secrets: SecretValues::new(),
         }
@@ -243,25 +247,10 @@ impl ChunkRun {
         }
     }
 
-    /// The paths in the working directory of the objects that are fetched for this run.
-    pub(crate) fn object_paths(&self) -> impl Iterator<Item = &[u8]> {
-        let cells = self
-            .job
-            .spec
-            .project
-            .object_columns
-            .iter()
-            .filter_map(|column| self.row.cell(column));
-        cells.map(|path| path.strip_prefix(b"./").unwrap_or(path))
-    }
-
-    /// The modification time that its objects get, in nanoseconds since 1970. Those that keep it
-    /// are no results.
-    pub(crate) fn objects_time_ns(&self) -> u64 {
-        // Whole seconds, which every file system can store.
-        (self.staged.modified.s.max(0) as u64)
-            .saturating_add(1)
-            .saturating_mul(1_000_000_000)
+    /// The inputs of its row that are files of the user, and no URLs.
+    pub(crate) fn local_inputs(&self) -> impl Iterator<Item = &ChunkInput> {
+        let inputs = self.job.spec.project.chunk_inputs.iter();
+        inputs.filter(|input| input.url_of(&self.values()).is_none())
     }
 
     /// The patterns of `--output`. A value in them matches only itself.
@@ -319,6 +308,7 @@ pub(crate) fn shows_inputs(job: &JobDetails) -> bool {
 
     !spec.inputs.results.is_empty()
         || !spec.project.chunk_inputs.is_empty()
+        || spec.has_objects()
         || spec.project.folder.is_some()
         || spec.project.view.is_some()
         || !spec.project.mounts.is_empty()

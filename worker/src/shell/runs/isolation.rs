@@ -76,6 +76,8 @@ impl Isolation {
         // Only a directory of its own in the mount tells what a run reads.
         let is_mounted = matches!(self.view, Some(ViewMode::Whole | ViewMode::Folder));
         is_mounted && run.job.spec.cache.is_some()
+            || run.job.spec.has_objects()
+            || run.job.spec.write_order().is_some()
             || results.any(|result| result.is_same_chunk)
             || inputs.any(|it| it.to.is_some() || !has_all_rows)
     }

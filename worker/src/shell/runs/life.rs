@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
 use sandbox::overlay::remove_overlay;
 use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError, StartProgram};
@@ -79,7 +80,7 @@ impl Shell {
         });
         let foreign_directory = foreign_directory(&run, &slot.path, isolation, image.as_deref());
 
-        let has_secrets = !run.job.spec.command.secrets.is_empty();
+        let has_secrets = run.job.spec.command.needed_secrets().next().is_some();
         run.proof = has_secrets.then(|| self.core.proof_for(index)).flatten();
         let needs_files = lacks_row
             || run.inputs != run.job.id
@@ -348,7 +349,9 @@ impl Shell {
     /// Ends the slot's run if it waits for its files.
     pub(crate) fn cancel_staging(&mut self, slot: SlotIndex, signal: i32) {
         let current = self.runs.slots.at(slot).current.as_mut();
-        if current.is_some_and(|current| std::mem::take(&mut current.is_staging)) {
+        if let Some(current) = current.filter(|current| current.is_staging) {
+            current.is_staging = false;
+            current.run.has_ended.store(true, Ordering::Relaxed);
             tracing::info!(slot, "the run was ended before its program started");
             self.end_unstarted(slot, RunEnd::Signal(signal as u8), NOT_STARTED.to_owned());
         }

@@ -9,7 +9,7 @@ use sandbox::relocation::names_path;
 use sandbox::{
     Connected, CopyOrder, SLOT, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_path, c_string,
 };
-use wire::job::{JobMount, JobSpec, STDIN_PATH, WORK_DIRECTORY, as_path, object_columns};
+use wire::job::{JobMount, JobSpec, STDIN_PATH, WORK_DIRECTORY, as_path};
 use wire::limit::NAME_SIZE_MAX;
 use wire::stream::{ClientStdin, SessionCommand};
 use wire::view::JobView;
@@ -294,29 +294,19 @@ fn refuse_paths_upwards(run: &ChunkRun, arguments: &[Vec<u8>]) -> Result<(), Pro
     }
 }
 
-/// Makes this worker's executable the program of a transfer, or puts it before a program that needs
-/// objects.
+/// Makes this worker's executable the program of a transfer.
 fn with_transfer(mut start: StartProgram, run: &ChunkRun) -> Result<StartProgram, ProgramError> {
-    let columns = &run.job.spec.project.object_columns;
-    let mut words: Vec<Vec<u8>> = vec![WORKER_NAME.into(), b"transfer".into()];
-    if run.job.spec.is_transfer() {
-        start.arguments.remove(0);
-    } else if columns.is_empty() {
+    let spec = &run.job.spec;
+    if !spec.is_transfer() {
         return Ok(start);
-    } else {
-        words.extend([
-            b"with".into(),
-            run.objects_time_ns().to_string().into(),
-            columns.len().to_string().into(),
-        ]);
-        let cell = |column: String| run.row.cell(&column).unwrap_or_default().to_vec();
-        words.extend(
-            columns
-                .iter()
-                .flat_map(|column| object_columns(column))
-                .map(cell),
-        );
-        words.push(start.program.into_bytes());
+    }
+
+    let mut words: Vec<&[u8]> = vec![WORKER_NAME.as_bytes(), b"transfer"];
+    start.arguments.remove(0);
+    // The rest of its order is in its list of objects.
+    if let Some(order) = spec.write_order() {
+        words.extend([&spec.command.arguments[1], order.prefix]);
+        start.arguments.clear();
     }
 
     let words = words

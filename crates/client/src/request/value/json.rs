@@ -10,7 +10,7 @@ use super::amount::{Array, Count, Cpus, Delay, GpuAmount, Interval, MemoryLimit,
 use super::failure::{Causes, Kept, Signal};
 use super::start::{After, Begin, JobPriority};
 use super::text::{ProgramBytes, Text, Variable};
-use super::word::{AccountName, OutputPattern, Tag, Umask};
+use super::word::{AccountName, OutputPattern, ResultNames, Tag, Umask};
 
 /// The text of a JSON string or number.
 pub fn scalar(value: Value) -> Result<String, String> {
@@ -68,6 +68,7 @@ json_form!(
     OutputPattern, PoolAmount, ProgramBytes, Signal, Tag, Umask
 );
 json_form!(ToString::to_string, { "type": "string", "enum": ["all", "streams", "none"] }, Kept);
+json_form!(|it: &Self| it.0.to_string(), { "type": "string", "enum": ["numbers", "columns", "file"] }, ResultNames);
 json_form!(
     |count| count.0,
     { "type": "integer", "minimum": Self::MIN, "maximum": u32::MAX },

@@ -4,7 +4,8 @@ use std::fmt::{self, Display, Formatter};
 use std::str::FromStr;
 
 use content::PathPattern;
-use wire::AccountId;
+use wire::job::JobTable;
+use wire::{AccountId, ResultNaming};
 
 use super::text::Text;
 use crate::ParseError;
@@ -116,5 +117,28 @@ impl FromStr for AccountName {
 impl Display for AccountName {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
+    }
+}
+
+/// What the directories of a job's results are named after.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ResultNames(pub ResultNaming);
+
+impl ResultNames {
+    pub(crate) fn default_for(table: &JobTable) -> ResultNaming {
+        if table.is_empty() {
+            ResultNaming::Numbers
+        } else {
+            ResultNaming::Columns
+        }
+    }
+}
+
+impl FromStr for ResultNames {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let naming = ResultNaming::from_word(text).map(Self);
+        naming.ok_or_else(|| format!("unknown value '{text}': expected numbers, columns or file"))
     }
 }

@@ -1,12 +1,13 @@
 //! Decides what is wrong with a cluster, and what to do next.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::quantity::age_text;
+use client::quantity::{age_text, size_text};
 use launch::upgrade::{self, NextBuild};
 use node::dial::Dialed;
 use wire::health::{DiskState, Upkeep, VERSION};
-use wire::record::{NodeRecord, StatusRecord};
+use wire::record::{JobRecord, NodeRecord, StatusRecord};
 use wire::{NodeId, NodeState, Role, WallTime};
 
 use super::survey::Survey;
@@ -257,6 +258,29 @@ fn disks(survey: &Survey) -> Vec<Finding> {
         ))
     };
     all.into_values().filter_map(finding).collect()
+}
+
+/// Names the jobs that keep most on a storage node that is full.
+pub fn largest_jobs(mut jobs: Vec<JobRecord>) -> Option<Finding> {
+    const NAMED_MAX: usize = 3;
+
+    jobs.retain(|job| job.stored > Some(0));
+    jobs.sort_by_key(|job| Reverse(job.stored));
+    let names = jobs.iter().take(NAMED_MAX).map(|job| {
+        let size = size_text(job.stored.unwrap_or(0));
+        format!("job {} of {} ({size})", job.number, job.owner)
+    });
+
+    Some(Finding::problem(
+        format!(
+            "storage is full, and these keep most: {}",
+            Vec::from_iter(names).join(", ")
+        ),
+        format!(
+            "to delete one with its results: zg job remove {}",
+            jobs.first()?.number
+        ),
+    ))
 }
 
 fn clocks(survey: &Survey) -> Vec<Finding> {

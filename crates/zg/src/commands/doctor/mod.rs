@@ -14,6 +14,9 @@ use terminal::context::{CommandResult, Context};
 
 use findings::{Finding, Severity};
 use survey::Survey;
+use wire::Role;
+use wire::health::DiskState;
+use wire::record::NodeRecord;
 pub use workers::WorkerFindings;
 
 pub fn execute(context: &Context) -> CommandResult {
@@ -27,6 +30,12 @@ pub fn execute(context: &Context) -> CommandResult {
             findings = findings::of(&survey);
 
             if let Some((_, nodes)) = &survey.leader {
+                let is_full =
+                    |it: &NodeRecord| it.role == Role::Storage && it.health.disk == DiskState::Full;
+                if nodes.iter().any(is_full) {
+                    findings.extend(findings::largest_jobs(connection.jobs(true)?));
+                }
+
                 match WorkerFindings::examine(&mut connection, nodes, None) {
                     Ok(found) => workers = found,
                     Err(error @ ClientError::Interrupted) => return Err(error.into()),

@@ -5,7 +5,6 @@ use std::io::{self, Write};
 use clap::Args;
 use client::ReadError;
 use client::report::Failure;
-use client::selected::result_pages;
 use terminal::context::{CommandResult, Context};
 use wire::EntryKind;
 
@@ -33,7 +32,7 @@ impl CatCommand {
             )));
         }
 
-        let mut pages = result_pages(&job, &selection.results, selection.remains())?;
+        let mut pages = selection.pages(connection, &job)?;
         let mut stdout = io::stdout().lock();
         let mut count = 0;
         while let Some(page) = pages.next(connection)? {

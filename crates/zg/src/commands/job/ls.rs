@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use clap::Args;
 use client::escape::printable;
-use client::selected::{parts_of, result_pages};
+use client::selected::parts_of;
 use client::{Connection, ReadError, ResultEntry, ResultSelector, shape};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
@@ -52,7 +52,7 @@ pub fn list_results(
     let mut exit = None;
 
     for (job, directory) in parts_of(connection, &found)? {
-        let mut pages = result_pages(&job, &selection.results, selection.remains())?;
+        let mut pages = selection.pages(connection, &job)?;
         let mut count = 0;
         while let Some(page) = pages.next(connection)? {
             count += page.len();

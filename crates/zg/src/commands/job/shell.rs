@@ -190,8 +190,7 @@ fn in_place_of_chunk(
     let prepared = PreparedJobs {
         tables: vec![connection.load_table(&draft)?],
         graph: GraphDraft::new(Vec::new(), vec![draft]),
-        notes: Vec::new(),
-        imports: Vec::new(),
+        ..PreparedJobs::default()
     };
     PreparedRun::with_pty(is_interactive()).execute(connection, output, prepared)
 }

@@ -84,6 +84,7 @@ impl RunCommand {
         } else {
             defaults
         };
+        self.attendance.add_target(&mut self.job.request);
         let prepared = self
             .job
             .prepare(&mut connection, job_defaults, &context.output)?;
@@ -123,6 +124,9 @@ impl PreparedRun {
         output: &Output,
         prepared: PreparedJobs,
     ) -> CommandResult {
+        let deliveries = self
+            .attendance
+            .deliveries(&mut connection, output, &prepared)?;
         let PreparedJobs {
             mut graph,
             tables,
@@ -131,7 +135,6 @@ impl PreparedRun {
         } = prepared;
         let agreement = &self.agreement;
         let attachment = self.attach.prepare(&mut graph, output)?;
-        self.attendance.check_jobs(&graph)?;
 
         connection.catch_signals();
         let submitted = match agreement {
@@ -147,9 +150,7 @@ impl PreparedRun {
         let is_graph = graph.jobs.len() > 1;
         note_submitted(output, submitted, is_graph);
 
-        let puts = self
-            .attendance
-            .submit_puts(&mut connection, output, submitted, &graph.jobs)?;
+        let puts = deliveries.submit_writes(&mut connection, output, submitted)?;
         let is_cached = graph.jobs.iter().any(|job| job.spec.cache.is_some());
         survive_restarts(&mut connection, output, number);
         let streams = Streams::new(connection.cluster());
@@ -185,12 +186,10 @@ impl PreparedRun {
 
         let mut missing = 0;
         let mut is_success = false;
-        if is_graph || is_cached || self.attendance.get.is_some() || shows_summary {
+        if is_graph || is_cached || deliveries.has_directories() || shows_summary {
             let ended = connection.job_by_id(submitted.job)?;
             note_reuse(output, &ended);
-            missing = self
-                .attendance
-                .get_results(&mut connection, output, &ended, true)?;
+            missing = deliveries.get(&mut connection, output, &ended, true)?;
             if let Some((summary, table)) = &printed.summary {
                 summary.print(output, &ended, table, self.attendance.get.as_deref());
             }

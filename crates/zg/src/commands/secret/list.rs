@@ -20,7 +20,8 @@ impl ListCommand {
         let connection = &mut context.connect()?;
         let output = &context.output;
 
-        let secrets = connection.list(ListSecrets::default())?;
+        let mut secrets = connection.list(ListSecrets::default())?;
+        secrets.retain(|secret| !secret.name.starts_with(wire::store::SECRET_PREFIX));
         let nodes = connection.nodes()?;
         let name_of = |id: &NodeId| {
             nodes

@@ -71,12 +71,10 @@ impl OpenAgreement {
         connection: &mut Connection,
         graph: &GraphDraft,
     ) -> Result<Submitted, Failure> {
-        let is_unpaid_only = |job: &JobDraft| {
-            job.spec.cache.is_some() || !job.spec.project.object_columns.is_empty()
-        };
+        let is_unpaid_only = |job: &JobDraft| job.spec.cache.is_some() || job.spec.has_objects();
         if graph.jobs.iter().any(is_unpaid_only) {
             return Err(Failure::usage(
-                "a job with --agreement cannot use --cache, or --each-file with a URL",
+                "a job with --agreement cannot use --cache, or a URL for each chunk",
             ));
         }
 

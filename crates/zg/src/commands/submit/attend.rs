@@ -4,19 +4,19 @@ use std::path::PathBuf;
 
 use clap::Args;
 use client::report::Failure;
-use client::request::{COMMON, Text};
+use client::request::{COMMON, JobRequest};
 use client::{Connection, GraphDraft, JobDraft, LoadedTable, ReadError, Streams, Submitted};
 use serde_json::json;
-use submit::draft::PreparedJobs;
-use submit::local::refuse_url;
+use submit::draft::{PreparedJobs, ResultTarget};
 use submit::transfer;
 use terminal::context::CommandResult;
 use terminal::job::{survive_restarts, wait_failure};
 use terminal::output::Output;
-use wire::record::JobRecord;
+use wire::job::is_url;
 
 use super::agreement::{check_served, wait_served};
-use crate::commands::job::get::{self, GetOptions};
+use super::deliveries::Deliveries;
+use crate::commands::job::get::GetOptions;
 use crate::ui::printer::{PrintOptions, Printer};
 use crate::ui::questions::{self, WithoutTerminal};
 use crate::ui::wait::{self, note_reuse, wait_for_transfers};
@@ -34,16 +34,15 @@ pub struct Attendance {
     pub follow: bool,
     #[command(flatten)]
     pub printing: PrintOptions,
-    /// Wait, then copy the result files to DIR
+    /// Wait, then copy the result files to DIR, or a URL
+    ///
+    /// Each chunk of an array gets a directory, such as lr=0.1/seed=3. For other names, end DIR in
+    /// columns: 'out/{sample}'.
+    ///
+    /// A URL is s3://BUCKET/PREFIX or hdfs://HOST:PORT/PATH. It is tested first, and zg submit does
+    /// not wait. The files of each chunk are written once it has finished, and _zg_manifest last.
     #[arg(long, value_name = "DIR", help_heading = COMMON)]
     pub get: Option<PathBuf>,
-    /// Write the job's result files to s3://BUCKET/PREFIX or hdfs://HOST:PORT/PATH, in the layout
-    /// of --get
-    ///
-    /// A second job writes the files of each chunk once it has finished, and replaces objects of
-    /// the same name.
-    #[arg(long, value_name = "URL")]
-    pub put: Option<Text>,
     #[command(flatten)]
     pub getting: GetOptions,
 }
@@ -77,14 +76,8 @@ impl Attendance {
     /// Refuses options that would have no effect. `prints` means that the command prints output
     /// without `--follow`.
     pub fn check(&self, prints: bool) -> Result<(), Failure> {
-        if let Some(directory) = &self.get {
-            refuse_url(
-                directory,
-                &format!("To write the results there: --put {}", directory.display()),
-            )?;
-        }
-        if let Some(url) = &self.put {
-            transfer::check_destination(url)?;
+        if let Some(target) = self.target().filter(|it| is_url(&it.to.0)) {
+            transfer::check_destination(&target.to)?;
         }
 
         let prints = prints || self.follow;
@@ -95,16 +88,28 @@ impl Attendance {
                 self.printing.keep_order && !prints,
                 "--keep-order needs --follow",
             ),
-            (
-                self.getting.merge && !gets && self.put.is_none(),
-                "--merge needs --get DIR or --put URL",
-            ),
+            (self.getting.merge && !gets, "--merge needs --get DIR"),
             (self.getting.force && !gets, "--force needs --get DIR"),
         ];
         needs
             .into_iter()
             .find(|(is_broken, _)| *is_broken)
             .map_or(Ok(()), |(_, why)| Err(Failure::usage(why)))
+    }
+
+    fn target(&self) -> Option<ResultTarget> {
+        Some(ResultTarget {
+            to: self.get.as_ref()?.into(),
+            is_merged: self.getting.merge,
+        })
+    }
+
+    /// Lets the jobs of a request know where their results go.
+    pub fn add_target(&self, request: &mut JobRequest) {
+        if let Some(ResultTarget { to, is_merged }) = self.target() {
+            request.get = Some(to);
+            request.merge = is_merged;
+        }
     }
 
     /// Submits a job or a graph whose files are stored, and attends it.
@@ -123,20 +128,15 @@ impl Attendance {
         };
         let tables = graph.jobs.iter().map(load).collect::<Result<_, _>>()?;
 
-        self.check_jobs(&graph)?;
-        let submitted = connection.submit_graph(&graph)?;
-        self.attend(
-            connection,
-            output,
-            submitted,
-            PreparedJobs {
-                graph,
-                tables,
-                notes: Vec::new(),
-                imports: Vec::new(),
-            },
-            None,
-        )
+        let prepared = PreparedJobs {
+            graph,
+            tables,
+            ..PreparedJobs::default()
+        };
+
+        let deliveries = self.deliveries(connection, output, &prepared)?;
+        let submitted = connection.submit_graph(&prepared.graph)?;
+        self.attend(connection, output, submitted, prepared, &deliveries, None)
     }
 
     /// Prints the number of a new job or graph, and waits for it if that is asked for. With an
@@ -147,6 +147,7 @@ impl Attendance {
         output: &Output,
         submitted: Submitted,
         prepared: PreparedJobs,
+        deliveries: &Deliveries,
         agreement: Option<&str>,
     ) -> CommandResult {
         let PreparedJobs {
@@ -156,9 +157,9 @@ impl Attendance {
             ..
         } = prepared;
         let has_view = questions::start_for(connection.cluster(), output, &jobs);
-        let puts = self.submit_puts(connection, output, submitted, &jobs)?;
+        let puts = deliveries.submit_writes(connection, output, submitted)?;
         print_submitted(output, &submitted, jobs.len());
-        if !self.wait && !self.follow && self.get.is_none() {
+        if !self.wait && !self.follow && !deliveries.has_directories() {
             return Ok(0);
         }
 
@@ -203,71 +204,26 @@ impl Attendance {
         };
 
         note_reuse(output, &ended);
-        let missing = self.get_results(connection, output, &ended, self.follow)?;
+        let missing = deliveries.get(connection, output, &ended, self.follow)?;
         wait_for_transfers(connection, output, &[imports, puts].concat())?;
         wait::summarize(connection, output, &ended, self.get.as_deref());
         Ok(wait::report_ended(output, &[ended], false)?.max(missing))
     }
 
-    /// Refuses options that do not suit these jobs.
-    pub fn check_jobs(&self, graph: &GraphDraft) -> Result<(), Failure> {
-        if self.put.is_some() && self.getting.merge && graph.jobs.len() > 1 {
-            return Err(
-                Failure::usage("--put cannot merge the results of several jobs")
-                    .hint("Remove --merge"),
-            );
-        }
-        Ok(())
-    }
-
-    /// Obeys `--put`.
-    pub fn submit_puts(
+    /// Where the results of these jobs go. Fails if they cannot.
+    pub fn deliveries(
         &self,
         connection: &mut Connection,
         output: &Output,
-        submitted: Submitted,
-        jobs: &[JobDraft],
-    ) -> Result<Vec<Submitted>, Failure> {
-        let Some(url) = &self.put else {
-            return Ok(Vec::new());
-        };
-        let puts = transfer::put(connection, submitted, jobs, url, self.getting.merge);
-        let puts = puts.map_err(|failure| {
-            failure.at(&format!("job {} runs without --put", submitted.number))
-        })?;
-        let numbers: Vec<String> = puts.iter().map(|put| put.number.to_string()).collect();
-        output.note(&format!(
-            "zg: job {} writes the results to {url}",
-            numbers.join(",")
-        ));
-        Ok(puts)
-    }
-
-    /// Obeys `--get`, unless no chunk has left anything to get. Returns the exit code.
-    pub fn get_results(
-        &self,
-        connection: &mut Connection,
-        output: &Output,
-        ended: &JobRecord,
-        is_after_output: bool,
-    ) -> CommandResult {
-        match self
-            .get
-            .as_ref()
-            .filter(|_| ended.counts.finished > 0 || ended.counts.total() == 1)
-        {
-            Some(directory) => get::get_all(
-                connection,
-                output,
-                ended.number,
-                directory,
-                GetOptions {
-                    is_after_output,
-                    ..self.getting
-                },
-            ),
-            None => Ok(0),
-        }
+        prepared: &PreparedJobs,
+    ) -> Result<Deliveries, Failure> {
+        Deliveries::check(
+            connection,
+            output,
+            prepared,
+            self.target(),
+            self.getting.force,
+        )
     }
 }
 

@@ -12,7 +12,7 @@ use submit::graph_file;
 use submit::table::{Cells, LocalRows, RemoteRows};
 use terminal::context::CommandResult;
 use terminal::output::Output;
-use wire::job::{replace as replace_all, shell_word};
+use wire::job::{ChunkValues, replace as replace_all, shell_word};
 
 #[derive(Args)]
 pub struct JobCommandLine {
@@ -107,6 +107,7 @@ impl JobCommandLine {
 
         let JobRequest {
             command,
+            input,
             shell,
             table,
             replace,
@@ -128,7 +129,8 @@ impl JobCommandLine {
         let mut stdout = io::BufWriter::new(io::stdout().lock());
         let mut commands = Vec::new();
         rows.for_each(u64::MAX, |values| {
-            let mut words = invocation.arguments_with(values);
+            let row = &submit::project::row_with_paths(&input, values);
+            let mut words = invocation.arguments_with(&ChunkValues { row, ..*values });
             if output.is_json() {
                 commands.push(serde_json::json!(
                     words.into_iter().map(Text).collect::<Vec<_>>()
@@ -173,6 +175,10 @@ struct DryRun;
 impl RemoteRows for DryRun {
     fn stored(&mut self, _: usize) -> Result<Vec<u8>, Failure> {
         Err(Failure::usage("--dry-run cannot read a stored table"))
+    }
+
+    fn download(&mut self, url: &Text) -> Result<Vec<u8>, Failure> {
+        self.objects("", url).map(|_| Vec::new())
     }
 
     fn objects(&mut self, _: &str, url: &Text) -> Result<Cells, Failure> {

@@ -3,6 +3,7 @@
 pub mod agreement;
 pub mod attend;
 pub mod command_line;
+pub mod deliveries;
 
 use clap::Args;
 use client::report::Failure;
@@ -31,7 +32,7 @@ pub struct SubmitCommand {
     #[command(flatten)]
     agreement: AgreementOption,
     /// Store the job's files and print its definition, for --file or the REST API; submit nothing
-    #[arg(long, conflicts_with_all = ["agreement", "resume", "dry_run", "wait", "follow", "get", "put"])]
+    #[arg(long, conflicts_with_all = ["agreement", "resume", "dry_run", "wait", "follow", "get"])]
     #[arg(help_heading = "Command and environment")]
     store_only: bool,
     #[command(flatten)]
@@ -53,6 +54,7 @@ impl SubmitCommand {
         } else {
             Defaults::View
         };
+        self.attendance.add_target(&mut self.job.request);
         let mut prepared = self
             .job
             .prepare(&mut connection, defaults, &context.output)?;
@@ -72,7 +74,9 @@ impl SubmitCommand {
         }
 
         stdin::withhold(&mut prepared.graph);
-        self.attendance.check_jobs(&prepared.graph)?;
+        let deliveries = self
+            .attendance
+            .deliveries(&mut connection, &context.output, &prepared)?;
         let submitted = match &agreement {
             Some(agreement) => agreement.submit(&mut connection, &prepared.graph)?,
             None => connection.submit_graph(&prepared.graph)?,
@@ -82,6 +86,7 @@ impl SubmitCommand {
             &context.output,
             submitted,
             prepared,
+            &deliveries,
             agreement.as_ref().map(|open| open.address.as_str()),
         )
     }

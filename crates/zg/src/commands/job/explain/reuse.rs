@@ -277,6 +277,10 @@ impl JobComparison {
         let exists_in = |files: &SentFiles| files.view.find(as_path(path)).node().is_some();
 
         let (reason, name) = match read.access {
+            Access::Dropped => {
+                let why = "a full storage node had dropped their earlier results";
+                return (RunReason::Other(why.into()), None);
+            }
             _ if read.found.is_none() => (RunReason::Unknown, shown),
             Access::Entry | Access::Attributes => match (exists_in(before), exists_in(now)) {
                 (false, true) => (RunReason::New, shown),
@@ -318,7 +322,7 @@ impl JobComparison {
         }
 
         let results = &self.draft.spec.inputs.results;
-        let has_objects = row.0.iter().any(|(it, _)| it.ends_with("_url"));
+        let has_objects = self.draft.spec.has_objects();
         Ok(
             match results
                 .iter()

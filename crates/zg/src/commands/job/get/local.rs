@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use client::escape::{printable, quoted};
 use client::quantity::size_text;
-use client::report::Failure;
+use client::report::{Failure, Notes};
 use client::selected::find_chunk;
 use client::{
     ClientError, Connection, Destination, Fetched, ResultDirectories, ResultEntry, SentFiles,
@@ -53,6 +53,8 @@ pub(super) struct LocalResults {
     deleted: BTreeSet<PathBuf>,
     /// The directories to which replaced files may have been moved.
     replaced: BTreeSet<PathBuf>,
+    /// The files that were in the directory before, and are no results so far.
+    leftovers: BTreeSet<PathBuf>,
 }
 
 /// A page of results, by where they go.
@@ -95,6 +97,7 @@ impl LocalResults {
             elsewhere: BTreeSet::new(),
             deleted: BTreeSet::new(),
             replaced: BTreeSet::new(),
+            leftovers: BTreeSet::new(),
         })
     }
 
@@ -104,6 +107,22 @@ impl LocalResults {
             .canonicalize()
             .and_then(|real| Ok((real.metadata()?, real)));
         found.map_or(true, |(found, real)| self.made.contains(&real, &found))
+    }
+
+    /// Remembers the files of a directory that a get has made, to name those that are no results.
+    pub(super) fn look_for_leftovers(&mut self) {
+        let mut open = Vec::from_iter(self.is_made(&self.path).then(PathBuf::new));
+        while let Some(directory) = open.pop() {
+            let entries = self.path.join(&directory).read_dir();
+            for entry in entries.into_iter().flatten().flatten() {
+                let path = directory.join(entry.file_name());
+                if !entry.file_type().is_ok_and(|it| it.is_dir()) {
+                    self.leftovers.insert(path);
+                } else if entry.file_name() != ".zg" {
+                    open.push(path);
+                }
+            }
+        }
     }
 
     /// Refuses to put results from the workers of other accounts among the user's files.
@@ -165,6 +184,7 @@ impl LocalResults {
 
         for result in &mut page {
             result.entry.mode &= !self.masked;
+            self.leftovers.remove(as_path(&result.path));
         }
         let view = sent
             .as_ref()
@@ -347,6 +367,13 @@ impl LocalResults {
             let names = listed(self.deleted.iter().map(shown));
             output.note(&format!(
                 "zg: job {number} deleted {names}; a get deletes nothing"
+            ));
+        }
+        if !self.leftovers.is_empty() {
+            let names = listed(self.leftovers.iter().map(shown));
+            output.warn(&format!(
+                "warning: {} also has files that are no results of job {number}: {names}",
+                quoted(&self.path)
             ));
         }
         for directory in self.replaced.iter().filter(|it| it.exists()) {

@@ -1,32 +1,43 @@
 //! `zg job get` and `--get`: copies results to this machine. A local file is never deleted, and its
 //! content is never lost without `--force`.
 
+pub mod check;
 mod local;
 mod merged;
+pub mod url;
 
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use client::Connection;
-use client::selected::{parts_of, result_pages};
-use submit::local::{TO_WRITE, refuse_url};
+use client::report::Failure;
+use client::request::Text;
+use client::selected::parts_of;
+use serde_json::json;
+use submit::draft::ResultTarget;
+use submit::transfer::check_destination;
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
+use wire::ErrorCode;
+use wire::job::{as_path, is_url};
+use wire::record::JobRecord;
 
 use crate::ui::results::{self, Selection};
+use crate::ui::wait::wait_for_transfers;
 use local::LocalResults;
 use merged::MergedResults;
 
-/// Copy the result files of a job to this machine
+/// Copy the result files of a job to this machine, or to a URL
 ///
-/// For an array, each chunk has a directory. A local file is replaced only if it equals what the job
+/// For an array, each chunk has a directory, which is named after its row or its number. A local file is replaced only if it equals what the job
 /// saw, or if an earlier get wrote it to a directory of its own. Any other is kept, and the exit code
 /// is 1. A new directory also gets what chunks wrote outside their working directory, in .zg/root.
 #[derive(Args)]
 pub struct GetCommand {
     #[command(flatten)]
     selection: Selection,
-    /// Destination [default: the name of the job, or job-NUMBER]
+    /// Directory or URL, which may end in columns such as out/{sample} [default: the name of the job, or job-NUMBER]
     directory: Option<PathBuf>,
     #[command(flatten)]
     options: GetOptions,
@@ -69,19 +80,48 @@ pub fn get(
     directory: Option<PathBuf>,
     options: GetOptions,
 ) -> CommandResult {
-    if let Some(path) = &directory {
-        refuse_url(path, TO_WRITE)?;
-    }
     let found = selection.find(connection)?;
+    if let Some(url) = directory
+        .as_ref()
+        .map(Text::from)
+        .filter(|it| is_url(&it.0))
+    {
+        return get_to_url(connection, output, selection, &found, url, options);
+    }
+
+    let parts = parts_of(connection, &found)?;
+    let mut directory = directory;
+    let mut listings = Vec::new();
+    for (job, below) in &parts {
+        let mut pages = selection.pages(connection, job)?;
+        if let Some(path) = &mut directory {
+            let prefix = as_path(pages.names.take_template(path.as_os_str().as_bytes()));
+            *path = if prefix == Path::new("") {
+                ".".into()
+            } else {
+                prefix.into()
+            };
+        }
+        if pages.names.has_template() && below.is_some() {
+            return Err(check::template_for_graph());
+        }
+        if !selection.results.is_single() || pages.names.has_template() {
+            pages.names.check(options.merge)?;
+        }
+        listings.push((job, below, pages));
+    }
+
     let mut local = LocalResults::new(connection, &found, directory, options)?;
+    if selection.is_whole() && listings.iter().any(|(.., pages)| pages.names.are_of_rows()) {
+        local.look_for_leftovers();
+    }
 
     connection.catch_signals();
     let mut progress = output.transfer_progress(connection.clock());
     let mut total = 0;
     let mut merged = MergedResults::default();
-    for (job, below) in parts_of(connection, &found)? {
-        local.check_source(connection, &job)?;
-        let mut pages = result_pages(&job, &selection.results, selection.remains())?;
+    for (job, below, mut pages) in listings {
+        local.check_source(connection, job)?;
         let mut count = 0;
         while let Some(mut page) = pages.next(connection)? {
             count += page.len();
@@ -93,7 +133,7 @@ pub fn get(
             if options.merge {
                 merged.add(job.job, page);
             } else if !page.is_empty() {
-                local.write(connection, &job, page)?;
+                local.write(connection, job, page)?;
             }
             if let Some(progress) = &mut progress {
                 progress(local.fetched.bytes, None);
@@ -103,7 +143,7 @@ pub fn get(
         if count == 0 && below.is_none() {
             return results::report(
                 output,
-                &job,
+                job,
                 &pages,
                 count,
                 selection.results.pattern.is_some(),
@@ -113,7 +153,7 @@ pub fn get(
         total += count;
         local.fetched.failed.append(&mut pages.damaged);
         if count > 0 {
-            results::note_unfinished(output, &job, &pages);
+            results::note_unfinished(output, job, &pages);
         } else if pages.unfinished > 0 {
             output.note(&format!(
                 "zg: skipped job {}, which has not finished",
@@ -134,6 +174,41 @@ pub fn get(
     }
     local.print(output, options);
     Ok(u8::from(!local.fetched.failed.is_empty()))
+}
+
+fn get_to_url(
+    connection: &mut Connection,
+    output: &Output,
+    selection: &Selection,
+    found: &JobRecord,
+    to: Text,
+    options: GetOptions,
+) -> CommandResult {
+    if !selection.is_whole() {
+        let failure =
+            Failure::usage("a URL takes all results of a job, because its manifest lists them");
+        return Err(failure.hint(format!("Run: zg get {} {to}", found.number)));
+    }
+
+    let jobs = connection.jobs_in(found)?;
+    let jobs = jobs.iter().map(|job| connection.definition(job));
+    let jobs = jobs.collect::<Result<Vec<_>, _>>()?;
+    let is_merged = options.merge;
+    let target = ResultTarget { to, is_merged };
+    check::check_target(connection, output, &jobs, &target)?;
+
+    let url = check_destination(&target.to)?;
+    let transfers = url::submit_writes(connection, output, found, url, is_merged, false)?;
+    if !wait_for_transfers(connection, output, &transfers)? {
+        let number = found.number;
+        let message =
+            format!("job {number} has chunks that did not finish, so {url} has no new manifest");
+        return Err(Failure::new(ErrorCode::ChunksFailed, message)
+            .hint(format!("See: zg job explain {number}")));
+    }
+
+    output.value("results", json!({ "path": url }), || url.to_owned());
+    Ok(0)
 }
 
 /// Fetches all results of a job or a graph that has ended.

@@ -1,0 +1,142 @@
+//! The directories that the results of a job's chunks get, from its table.
+
+use std::collections::BTreeMap;
+
+use wire::job::{JobSpec, ResultLayout, RowRepeats, as_path, check_path, split_template};
+use wire::record::JobRecord;
+use wire::{ArraySpec, ErrorCode, ResultNaming, bytes_text};
+
+use crate::{ClientError, Connection, LoadedTable};
+
+#[derive(Debug)]
+pub struct ResultDirectoryNames {
+    naming: ResultNaming,
+    array: ArraySpec,
+    table: LoadedTable,
+    repeats: RowRepeats,
+    /// See `ResultLayout::template`.
+    template: Option<Vec<u8>>,
+}
+
+impl ResultDirectoryNames {
+    pub fn new(spec: &JobSpec, table: LoadedTable) -> Result<Self, ClientError> {
+        let repeats = RowRepeats::find(&table.table, |position| Ok(&table.stored[position]));
+        Ok(Self {
+            naming: spec.outputs.naming,
+            array: spec.array.clone(),
+            repeats: repeats.map_err(ClientError::Protocol)?,
+            table,
+            template: None,
+        })
+    }
+
+    /// Names each directory after the number of its chunk.
+    pub fn of_numbers(array: &ArraySpec) -> Self {
+        Self {
+            naming: ResultNaming::Numbers,
+            array: array.clone(),
+            table: LoadedTable::default(),
+            repeats: RowRepeats::default(),
+            template: None,
+        }
+    }
+
+    /// Uses the end of a directory or URL that has columns as the names. Returns its beginning.
+    pub fn take_template<'a>(&mut self, destination: &'a [u8]) -> &'a [u8] {
+        let (prefix, template) = split_template(destination, &self.table.table);
+        self.template = template.map(<[u8]>::to_vec);
+        prefix
+    }
+
+    pub fn has_template(&self) -> bool {
+        self.template.is_some()
+    }
+
+    /// True unless the directories are numbers.
+    pub fn are_of_rows(&self) -> bool {
+        self.has_template() || self.naming != ResultNaming::Numbers
+    }
+
+    /// The directory of the chunk with this index. `None` if the job is not an array.
+    pub fn directory(&self, index: u32) -> Result<Option<Vec<u8>>, ClientError> {
+        let layout = ResultLayout {
+            naming: self.naming,
+            template: self.template.as_deref(),
+            array: &self.array,
+            table: &self.table.table,
+            repeats: &self.repeats,
+            hash: content::hash_bytes,
+        };
+        Ok(layout.directory(index, &self.table.row(self.array.number(index))?))
+    }
+
+    /// Fails if the results of two chunks could get the same path, or one that leads elsewhere.
+    pub fn check(&self, is_merged: bool) -> Result<(), ClientError> {
+        let refused = |why: String| Err(ClientError::Request(why));
+        if is_merged && self.has_template() {
+            return refused("--merge needs one directory, but that of --get has a column".into());
+        }
+        if is_merged || !self.has_template() && self.naming != ResultNaming::File {
+            return Ok(());
+        }
+
+        let mut chunks = BTreeMap::new();
+        for index in 0..self.array.count() as u32 {
+            let directory = self.directory(index)?.unwrap_or_default();
+            if let Err(error) = check_path(&directory) {
+                return refused(format!("a directory of results is refused: {error}"));
+            }
+            let earlier = chunks.insert(as_path(&directory).to_owned(), index);
+            if let Some(earlier) = earlier {
+                return refused(self.overlap(earlier, index, &directory));
+            }
+        }
+
+        for (directory, index) in &chunks {
+            let mut above = directory.ancestors().skip(1);
+            if let Some((outer, other)) = above.find_map(|it| chunks.get_key_value(it)) {
+                return refused(self.overlap(*other, *index, outer.as_os_str().as_encoded_bytes()));
+            }
+        }
+        Ok(())
+    }
+
+    fn overlap(&self, one: u32, other: u32, directory: &[u8]) -> String {
+        let cure = if self.has_template() {
+            "Name all columns in the path of --get, or none"
+        } else {
+            "Add --merge, or use a pattern that matches no file together with its directory"
+        };
+        format!(
+            "the results of chunks {} and {} would both be in {}. {cure}",
+            self.array.number(one),
+            self.array.number(other),
+            bytes_text(directory)
+        )
+    }
+}
+
+impl Connection {
+    /// Reads the names of a job's results. They are numbers for an account that may not see its table.
+    pub fn directory_names(
+        &mut self,
+        job: &JobRecord,
+    ) -> Result<ResultDirectoryNames, ClientError> {
+        let numbers = ResultDirectoryNames::of_numbers(&job.array);
+        if job.array.directory(0).is_none() {
+            return Ok(numbers);
+        }
+
+        match self.definition(job) {
+            Ok(draft) => ResultDirectoryNames::new(&draft.spec, self.load_table(&draft)?),
+            Err(
+                ClientError::Refused {
+                    code: ErrorCode::NotAllowed,
+                    ..
+                }
+                | ClientError::NotFound(_),
+            ) => Ok(numbers),
+            Err(error) => Err(error),
+        }
+    }
+}

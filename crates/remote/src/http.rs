@@ -1,0 +1,191 @@
+//! The requests that `object_store` cannot make: downloads whose length is not known, and listings
+//! of S3 with keys that it would refuse.
+
+use object_store::ClientOptions;
+use object_store::aws::{AwsAuthorizer, AwsCredential};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpRequest, HttpRequestBody, HttpResponse, ReqwestConnector,
+};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use wire::store::StoreSettings;
+
+use crate::error::{TransferError, answer};
+use crate::store::{ListedKey, ObjectFacts, region_of, unusable};
+
+/// What a signature of S3 expects to be escaped in a query.
+const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
+
+/// What a browser escapes in a URL that was typed.
+const TYPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+
+pub(crate) struct Http(HttpClient);
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ListPage {
+    /// Any page of a listing has it, and no page of an error.
+    is_truncated: bool,
+    next_continuation_token: Option<String>,
+    #[serde(default)]
+    contents: Vec<ListEntry>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ListEntry {
+    key: String,
+    size: u64,
+    e_tag: Option<String>,
+}
+
+impl Http {
+    pub(crate) fn new(url: &str, options: &ClientOptions) -> Result<Self, TransferError> {
+        let client = ReqwestConnector::default().connect(options);
+        Ok(Self(client.map_err(|error| unusable(url, error))?))
+    }
+
+    /// Requests a file from `offset` on. The server may send all of it.
+    pub(crate) async fn get(
+        &self,
+        url: &str,
+        version: Option<&str>,
+        offset: u64,
+    ) -> Result<HttpResponse, TransferError> {
+        let mut request = request_for(url, &utf8_percent_encode(url, TYPED).to_string())?;
+        let range = (offset > 0).then(|| format!("bytes={offset}-"));
+
+        for (name, value) in [("if-match", version), ("range", range.as_deref())] {
+            if let Some(value) = value {
+                let value = value.parse().map_err(|error| unusable(url, error))?;
+                request.headers_mut().insert(name, value);
+            }
+        }
+        self.send(url, request).await
+    }
+
+    /// Lists the keys of a bucket that begin with `prefix`.
+    pub(crate) async fn list(
+        &self,
+        bucket: &str,
+        settings: &StoreSettings,
+        prefix: &str,
+        is_recursive: bool,
+    ) -> Result<Vec<ListedKey>, TransferError> {
+        let url = format!("s3://{bucket}/{prefix}");
+        let amazon = format!("https://s3.{}.amazonaws.com", region_of(settings));
+        let endpoint = settings.endpoint.as_ref().unwrap_or(&amazon);
+        let first = format!(
+            "{}/{bucket}?list-type=2&prefix={}{}",
+            endpoint.trim_end_matches('/'),
+            utf8_percent_encode(prefix, IN_QUERY),
+            if is_recursive { "" } else { "&delimiter=%2F" }
+        );
+
+        let mut keys = Vec::new();
+        let mut target = first.clone();
+        loop {
+            let page = self.list_page(&url, &target, settings).await?;
+            keys.extend(page.contents.into_iter().map(|entry| ListedKey {
+                key: entry.key,
+                facts: ObjectFacts::new(entry.e_tag, Some(entry.size)),
+            }));
+            if !page.is_truncated {
+                return Ok(keys);
+            }
+
+            let token = page.next_continuation_token;
+            let token = token.ok_or_else(|| unusable(&url, "its listing is incomplete"))?;
+            let token = utf8_percent_encode(&token, IN_QUERY);
+            target = format!("{first}&continuation-token={token}");
+        }
+    }
+
+    async fn list_page(
+        &self,
+        url: &str,
+        target: &str,
+        settings: &StoreSettings,
+    ) -> Result<ListPage, TransferError> {
+        let mut request = request_for(url, target)?;
+        if let Some((key_id, secret_key)) = settings.key_id.clone().zip(settings.secret_key.clone())
+        {
+            let credential = AwsCredential {
+                key_id,
+                secret_key,
+                token: settings.session_token.clone(),
+            };
+            let authorizer = AwsAuthorizer::new(&credential, "s3", region_of(settings));
+            let signed = authorizer.try_authorize(&mut request, None);
+            signed.map_err(|error| unusable(url, error))?;
+        }
+
+        let body = self.send(url, request).await?.into_body();
+        let bytes = answer(url, async { body.bytes().await.map_err(of_connection) }).await?;
+        quick_xml::de::from_reader(&bytes[..])
+            .map_err(|error| unusable(url, format_args!("its listing is malformed: {error}")))
+    }
+
+    async fn send(&self, url: &str, request: HttpRequest) -> Result<HttpResponse, TransferError> {
+        let sent = async { self.0.execute(request).await.map_err(of_connection) };
+        let response = answer(url, sent).await?;
+
+        let status = response.status();
+        match status.as_u16() {
+            200 | 206 => Ok(response),
+            401 | 403 => Err(TransferError::denied(url, status)),
+            404 => Err(TransferError::Missing(url.into())),
+            412 | 416 => Err(TransferError::Changed(url.into())),
+            408 | 429 | 500.. => Err(TransferError::Outage(format!(
+                "cannot reach {url}: {status}"
+            ))),
+            301 | 400 if url.starts_with("s3:") => Err(TransferError::denied(url, status)),
+            _ => Err(unusable(url, status)),
+        }
+    }
+}
+
+fn request_for(url: &str, target: &str) -> Result<HttpRequest, TransferError> {
+    let mut request = HttpRequest::new(HttpRequestBody::empty());
+    *request.uri_mut() = target.parse().map_err(|error| unusable(url, error))?;
+    Ok(request)
+}
+
+pub(crate) fn of_connection(error: object_store::client::HttpError) -> object_store::Error {
+    object_store::Error::Generic {
+        store: "HTTP",
+        source: error.into(),
+    }
+}
+
+/// What the headers of a response say about the whole file, and the offset of its first byte.
+pub(crate) fn facts_of(
+    url: &str,
+    response: &HttpResponse,
+) -> Result<(ObjectFacts, u64), TransferError> {
+    let header = |name: &str| response.headers().get(name)?.to_str().ok();
+    let version = header("etag").map(str::to_owned);
+
+    if response.status() == 206 {
+        let range = header("content-range").and_then(|it| it.strip_prefix("bytes "));
+        let first = range.and_then(|it| it.split('-').next()?.parse().ok());
+        let size = range.and_then(|it| it.rsplit('/').next()?.parse().ok());
+        let first = first.ok_or_else(|| unusable(url, "its Content-Range is malformed"))?;
+        return Ok((ObjectFacts::new(version, size), first));
+    }
+
+    // Chunks, and the frames of HTTP/2, mark their end.
+    let size = header("content-length").and_then(|it| it.parse().ok());
+    let is_framed = header("transfer-encoding").is_some_and(|it| it.contains("chunked"))
+        || response.version() > reqwest::Version::HTTP_11;
+    if size.is_none() && !is_framed {
+        return Err(TransferError::Lasting(format!(
+            "{url} has no Content-Length, so a broken transfer would not be noticed. Fetch it in your program"
+        )));
+    }
+    Ok((ObjectFacts::new(version, size), 0))
+}

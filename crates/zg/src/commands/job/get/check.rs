@@ -1,0 +1,56 @@
+//! Finds out before any work whether the results of jobs can go where `--get` says.
+
+use client::report::Failure;
+use client::{Connection, JobDraft, ResultDirectoryNames};
+use submit::draft::ResultTarget;
+use submit::transfer::{ResultUrl, check_destination};
+use terminal::output::Output;
+use wire::ResultNaming;
+use wire::job::{as_path, is_url};
+
+/// `jobs` are one job, or all of a graph. Their tables are stored.
+pub fn check_target(
+    connection: &mut Connection,
+    output: &Output,
+    jobs: &[JobDraft],
+    target: &ResultTarget,
+) -> Result<(), Failure> {
+    let ResultTarget { to, is_merged } = target;
+    for job in jobs {
+        let mut names = ResultDirectoryNames::new(&job.spec, connection.load_table(job)?)?;
+        let prefix = as_path(names.take_template(&to.0));
+        if names.has_template() && jobs.len() > 1 {
+            return Err(template_for_graph());
+        }
+        names.check(*is_merged)?;
+
+        if job.spec.outputs.naming == ResultNaming::File && !is_merged && jobs.len() == 1 {
+            let first = prefix.join(as_path(&names.directory(0)?.unwrap_or_default()));
+            if !is_url(&to.0) && first.is_file() {
+                let message = format!(
+                    "the results of a chunk would go to {}, which is a file",
+                    first.display()
+                );
+                return Err(Failure::usage(message)
+                    .hint("Add --merge, or name another directory: --get out"));
+            }
+        }
+    }
+
+    if !is_url(&to.0) {
+        return Ok(());
+    }
+    if *is_merged && jobs.len() > 1 {
+        return Err(
+            Failure::usage("the results of several jobs cannot be merged at a URL")
+                .hint("Remove --merge"),
+        );
+    }
+    ResultUrl::new(check_destination(to)?, &jobs[0], *is_merged)?
+        .check(connection, output, &jobs[0])
+}
+
+pub(super) fn template_for_graph() -> Failure {
+    Failure::usage("--get cannot have a column for a whole graph")
+        .hint("Give each job its own get in the file")
+}

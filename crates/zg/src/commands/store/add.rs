@@ -1,0 +1,52 @@
+//! `zg store add`.
+
+use clap::Args;
+use client::report::Failure;
+use serde_json::json;
+use submit::transfer::AwsProfile;
+use terminal::context::{CommandResult, Context};
+use wire::secret::{NewSecret, SecretValue};
+use wire::store::{check_prefix, secret_name};
+
+/// Give the cluster the endpoint and the keys for a bucket of S3, or replace them
+///
+/// They are taken from ~/.aws and the AWS_ variables, as the AWS tools take them. Only the transfers
+/// of URLs below PREFIX get them: no program does, and no worker of another account.
+#[derive(Args)]
+pub struct AddCommand {
+    /// s3://BUCKET or s3://BUCKET/PATH
+    prefix: String,
+    /// Profile in ~/.aws [default: $AWS_PROFILE, or else default]
+    #[arg(long, value_name = "NAME")]
+    profile: Option<String>,
+}
+
+impl AddCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let prefix = self.prefix.trim_end_matches('/');
+        check_prefix(prefix).map_err(Failure::usage)?;
+        let settings = AwsProfile::read(self.profile.as_deref())?.settings()?;
+
+        context.connect()?.set_secret(NewSecret {
+            name: secret_name(prefix),
+            value: SecretValue(settings.to_text().into()),
+            nodes: Vec::new(),
+        })?;
+
+        let output = &context.output;
+        if settings.session_token.is_some() {
+            output
+                .note("zg: these keys are temporary. When they have expired, add the store again");
+        }
+        let store =
+            json!({ "prefix": prefix, "endpoint": settings.endpoint, "key_id": settings.key_id });
+        output.value("store", store, || {
+            let endpoint = settings.endpoint.as_deref().unwrap_or("Amazon");
+            match &settings.key_id {
+                Some(key) => format!("added {prefix} at {endpoint}, with the key {key}"),
+                None => format!("added {prefix} at {endpoint}, without keys"),
+            }
+        });
+        Ok(0)
+    }
+}
