@@ -3,6 +3,8 @@
 `test_cache_property.py` compares cached runs with uncached ones.
 """
 
+import pytest
+
 RANDOM = "cat /proc/sys/kernel/random/uuid"
 
 
@@ -218,7 +220,7 @@ def test_programs_and_files_outside_the_project_count(ann, cluster):
             machine.root.ok(command)
 
     on_workers(
-        "mkdir /var/lib/lab; cd /var/lib/lab; mkdir -p ref index/deep bin; "
+        "mkdir -p /var/lib/lab; cd /var/lib/lab; mkdir -p ref index/deep bin; "
         "echo 1 | tee ref/g.fa index/a db.1; "
         "echo '#!/bin/sh' > bin/theirs; chmod +x bin/theirs; "
         "find ref index bin db.1 -exec touch -d 2020-01-01 {} +"
@@ -274,6 +276,48 @@ def test_a_file_that_was_read_puts_the_variables_that_it_mentions_into_the_key(a
     runs = Runs(ann)
     for count, values in [(1, "b"), (1, "a,b")]:
         runs.expect(count, f"zg run --cache --param x={values} --shell ': unread; {RANDOM}'")
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "--stdin seed.sh -- sh -c sh",
+        "--shell 'tail -n 1 large | sh'",
+        "--input job:maker -- sh maker/made.sh",
+        "--no-input --input job:maker/made.sh -- sh made.sh",
+        "-- python -c 'import installed'",
+        "-- sh /var/lib/lab/seed.sh",
+    ],
+)
+def test_the_number_counts_wherever_a_program_that_reads_it_comes_from(ann, cluster, options):
+    ann.write({"seed.sh": "echo $ZG_CHUNK", "large": "\n" * (17 << 20) + "echo $ZG_CHUNK"})
+    ann.ok("zg run --name maker -- cp seed.sh made.sh")
+    for machine in cluster.workers:
+        machine.root.ok("mkdir -p /var/lib/lab; echo 'echo $ZG_CHUNK' > /var/lib/lab/seed.sh")
+
+    if "python" in options:
+        ann.ok("python3 -m venv --without-pip .venv")
+        ann.activate(".venv")
+        packages = ann.ok("echo .venv/lib/*/site-packages").strip()
+        ann.write({f"{packages}/installed.py": "import os; print(os.environ['ZG_CHUNK'])"})
+
+    for values, expected in [("b", "1\n"), ("a,b", "1\n2\n")]:
+        ann.ok(f"zg run -k --cache --param x={values} {options}", expected)
+
+
+def test_a_path_of_the_worker_counts_however_it_is_named(ann, cluster):
+    for content in ["1", "22"]:
+        for machine in cluster.workers:
+            machine.root.ok(f"mkdir -p /var/lib/lab; cd /var/lib/lab; echo {content} | tee 'a b' c")
+
+        for options in [
+            """--shell 'cat "/var/lib/lab/a b"'""",
+            r"--shell 'cat /var/lib/lab/a\ b'",
+            "--shell 'seq 30 | grep -x -f/var/lib/lab/c'",
+            "--env REF=/var/lib/lab/c --shell 'cat $(printenv REF)'",
+            "--env REF=/var/lib/lab --shell 'cat ${REF}/c'",
+        ]:
+            ann.ok(f"zg run --cache {options}", f"{content}\n")
 
 
 def test_numbers_are_in_the_key_of_a_row_only_if_they_are_used(ann):

@@ -219,7 +219,24 @@ def test_a_resumed_job_finds_its_rows_by_their_values(ann):
     ann.fails("zg run --resume --param s=1-3 --shell 'echo $ZG_CHUNK'", "other numbers")
 
 
+def test_a_resumed_job_keeps_no_result_that_belongs_to_another_row(ann):
+    ann.write({"seed.sh": "echo $ZG_CHUNK"})
+    ann.ok("zg run --param s=b,c -- sh seed.sh")
+    ann.fails("zg run --resume --param s=a,b,c -- sh seed.sh", "other numbers")
+    ann.ok("zg run -k --resume --param s=b,c,a -- sh seed.sh; rm seed.sh", "1\n2\n3\n")
+
+    first = "zg run --name first --shell 'echo {s} > o' --param"
+    second = "zg run -k --input 'job:first.%{CHUNK}/o' --shell 'cat o'"
+    ann.ok(f"{first} s=b,c; {second} --array 1-2", "b\nc\n")
+    ann.fails(f"{first} s=a,b,c; {second} --resume --array 1-3", "another row")
+
+    line = f"{first} s=b,c,a; {second} --resume --array 1-3"
+    assert ann.notes(line, "before the input from job") == "b\nc\na\n"
+
+
 def test_results_are_named_by_their_row(ann):
+    ann.fails("zg run --param s=1 --get 'out/{typo}' -- true", "Its columns are: s")
+
     def files(directory):
         return ann.ok(f"cd {directory}; find . -type f -printf '%P\\n' | LC_ALL=C sort").split()
 

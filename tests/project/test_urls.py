@@ -137,9 +137,19 @@ def test_the_urls_of_a_row_are_files_which_each_worker_fetches_once(ann, origin,
     ann.ok(line, "one/a\ntwo/a\n" * 6 + "local\ntwo/b\n" * 6)
     assert 1 <= origin.downloads["/two/a"] <= len(cluster.workers)
 
+    ann.fails(f"zg run --param 'n=a#b' --input {origin.url}/{{n}} -- true", "%23")
+
+    resumed = f"zg run --input {origin.url}/one/b --param n=1 --shell 'cat b'"
+    ann.ok(resumed)
+    assert "changed" not in ann.run(f"{resumed} --resume").error
+    origin.files["/one/b"] = b"new"
+    ann.notes(f"{resumed} --resume", f"made before {origin.url}/one/b")
+    origin.files["/one/b"] = b"one/b\n"
+
     dry = f"zg run --dry-run --param x={origin.url}/one/a --input {{x}} -- cat {{x}}"
     ann.ok(dry, "cat one/a\n")
 
+    cluster.operator.ok(f"zg user set-unix-user ann ann:{ann.user_id}")
     for options, expected in [
         (f"--input '{origin.url}/one/{{s}}' -- cat {{s}}", "one/a\none/b\n"),
         (f"--input '{origin.url}/one/{{s}}:in/f' -- cat in/f", "one/a\none/b\n"),

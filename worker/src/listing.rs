@@ -14,6 +14,7 @@ use wire::array_results::ArrayResults;
 use wire::limit::BLOCK_SIZE;
 use wire::result::{Bundle, ContentsFile, OutputEntry, OutputIndex};
 use wire::segment::Segment;
+use wire::view::{OUTSIDE_RESULTS, is_outside_result};
 use wire::{ChunkRange, DecodeError, Duration, EntryKind, FileAddress, FileId, Hash};
 
 use crate::core::Disturbance;
@@ -117,7 +118,10 @@ impl Listing {
             .collect();
         for ((chunk, bundle), index) in bundles.iter().zip(from.read_all(&addresses)?) {
             let index = OutputIndex::decode(&index)?;
-            for (entry, place) in bundle.places(&index.outputs).filter(is_inside) {
+            for (entry, place) in bundle
+                .places(&index.outputs)
+                .filter(|(entry, _)| OutputScope::Inside.includes(entry))
+            {
                 let path = [self.name(*chunk).as_bytes(), b"/", &entry.name].concat();
                 found.push((path, entry.clone(), place));
             }
@@ -178,14 +182,27 @@ impl Listing {
     }
 }
 
-/// Only the results in a chunk's working directory become the inputs of others.
-fn is_inside((entry, _): &(&OutputEntry, Option<FileAddress>)) -> bool {
-    !wire::view::is_outside_result(&entry.name)
+/// Which outputs of a chunk are wanted.
+#[derive(Clone, Copy, Debug)]
+pub enum OutputScope {
+    /// Those in its working directory. Only they become the inputs of others.
+    Inside,
+    /// Also the files that it has written elsewhere in its view.
+    AllFiles,
+}
+
+impl OutputScope {
+    fn includes(self, entry: &OutputEntry) -> bool {
+        let is_file_elsewhere =
+            entry.kind == wire::EntryKind::File && entry.name.starts_with(OUTSIDE_RESULTS);
+        !is_outside_result(&entry.name) || matches!(self, Self::AllFiles) && is_file_elsewhere
+    }
 }
 
 /// Lists the outputs of each of these chunks. Their indexes are fetched in parallel.
 pub fn outputs_of_each(
     bundles: &[Bundle],
+    scope: OutputScope,
     from: &StoredReader<'_>,
 ) -> Result<Vec<Vec<Placed>>, InputError> {
     let addresses: Vec<FileAddress> = bundles.iter().filter_map(Bundle::index).collect();
@@ -197,7 +214,9 @@ pub fn outputs_of_each(
         let index = index.map(|it| OutputIndex::decode(&it)).transpose()?;
         let outputs = index.map_or(Vec::new(), |index| index.outputs);
 
-        let places = bundle.places(&outputs).filter(is_inside);
+        let places = bundle
+            .places(&outputs)
+            .filter(|(entry, _)| scope.includes(entry));
         let placed = places.map(|(entry, place)| (entry.name.clone(), entry.clone(), place));
         all.push(placed.collect());
     }

@@ -20,12 +20,13 @@ use client::{
 };
 use content::Source;
 use wire::job::{CHUNK_FILES_PATH, ObjectList, as_path, is_url, split_template};
-use wire::view::LAYERS_PATH;
+use wire::reads::{COUNT_WORD, NUMBER_WORD};
+use wire::view::{LAYERS_PATH, SOFTWARE_LAYER_PATH};
 use wire::{FileAddress, limit};
 
 use crate::command::Program;
 use crate::local::{TO_WRITE, absolute_pattern, is_stdin, refuse_url};
-use crate::project::{self, Here, LocalOptions, ProjectPlan};
+use crate::project::{self, Here, LocalOptions, PlannedTree, ProjectPlan};
 use crate::results::PlacedInput;
 use crate::transfer::{Import, check_destination};
 use crate::view::{UserRules, computer_id};
@@ -90,6 +91,8 @@ pub struct DraftBuilder<'a> {
     tables: Vec<(Source, Staged)>,
     /// The content of this process's standard input, if a job needs it.
     stdin: Option<(Source, Staged)>,
+    /// Set if the only job resumes another: true if its files mention `$ZG_CHUNK`.
+    resumed_uses_numbers: Option<bool>,
     /// See `ProjectPlan::left`.
     left: Option<String>,
     /// The jobs that import URLs.
@@ -147,20 +150,28 @@ fn has_folder(request: &JobRequest) -> bool {
         .any(|source| source.path.is_empty() || source.path.starts_with(LAYERS_PATH))
 }
 
-/// True if the command or an input that all chunks share has this word. Workers look for it in the
-/// files of the view that a run has read.
-fn mentions(request: &JobRequest, plan: &mut ProjectPlan, word: &str) -> bool {
+/// True if the command or an input that all chunks share has this word. Of the view, the programs
+/// count in those layers whose paths begin with `layers`.
+fn mentions(
+    request: &JobRequest,
+    plan: &mut ProjectPlan,
+    word: &str,
+    layers: Option<&[u8]>,
+) -> bool {
     let word = Text::from(word);
     let mut words = request.command.iter().chain(&request.shell);
     let has_own_program = request.program.is_some() || request.program_file.is_some();
-    let mut trees = plan
-        .trees
-        .iter_mut()
-        .filter(|tree| tree.path != CHUNK_FILES_PATH && !tree.path.starts_with(LAYERS_PATH));
 
+    let has_word = |tree: &mut PlannedTree| {
+        if tree.path.starts_with(LAYERS_PATH) {
+            layers.is_some_and(|it| tree.path.starts_with(it)) && tree.set.mentions(&word.0, false)
+        } else {
+            tree.path != CHUNK_FILES_PATH && tree.set.mentions(&word.0, true)
+        }
+    };
     has_own_program
         || words.any(|argument| word.is_in(&argument.0))
-        || trees.any(|tree| tree.set.mentions(&word.0))
+        || plan.trees.iter_mut().any(has_word)
 }
 
 fn check_command_size(command: &[Text]) -> Result<(), Failure> {
@@ -208,6 +219,7 @@ impl<'a> DraftBuilder<'a> {
             trees: Vec::new(),
             tables: Vec::new(),
             stdin: None,
+            resumed_uses_numbers: None,
             left: None,
             imports: Vec::new(),
             objects: ObjectList::default(),
@@ -256,9 +268,15 @@ impl<'a> DraftBuilder<'a> {
         let mut plan = project::plan(&mut request, &rows, &options, &here, self.notes)?;
         if request.is_cached() && !is_final {
             let sees_software = plan.project.view.is_some() && request.image.is_none();
-            request.ignores_chunk_numbers = !mentions(&request, &mut plan, "ZG_CHUNK");
+
+            // Workers search the rest of the view. Environments would take them too long to fetch.
+            let layers = Some(SOFTWARE_LAYER_PATH).filter(|_| !rows.table.table.is_empty());
+            request.ignores_chunk_numbers = !mentions(&request, &mut plan, NUMBER_WORD, layers);
             request.ignores_chunk_count =
-                sees_software && !mentions(&request, &mut plan, "ZG_CHUNK_COUNT");
+                sees_software && !mentions(&request, &mut plan, COUNT_WORD, None);
+        }
+        if let Some(uses_numbers) = &mut self.resumed_uses_numbers {
+            *uses_numbers = mentions(&request, &mut plan, NUMBER_WORD, Some(LAYERS_PATH));
         }
         self.add_objects(&mut request, &plan.urls)?;
         self.add_plan(&mut request, plan)?;
@@ -298,8 +316,11 @@ impl<'a> DraftBuilder<'a> {
         Ok(())
     }
 
-    /// Lets the only job take over the results of the one that `word` selects.
-    pub fn resume(&mut self, word: &str) -> Result<(), Failure> {
+    /// Adds the only job, which takes over the results of the one that `word` selects.
+    pub fn add_resumed(&mut self, request: JobRequest, word: &str) -> Result<(), Failure> {
+        self.resumed_uses_numbers = Some(false);
+        self.add(request)?;
+
         let PreparedJobs { graph, tables, .. } = &mut self.prepared;
         let draft = &graph.jobs[0];
         let files = SentFiles::new(&draft.spec, tables[0].clone(), |position| {
@@ -308,15 +329,16 @@ impl<'a> DraftBuilder<'a> {
             Ok(found.map(|tree| tree.tree().clone()))
         })?;
 
-        graph.resumed.push(resume::resumption(
-            self.connection,
-            self.notes,
-            word,
+        let new = resume::NewJob {
             draft,
-            &tables[0],
-            &files,
-            &self.objects,
-        )?);
+            table: &tables[0],
+            files: &files,
+            objects: &self.objects,
+            imports: &self.imports,
+            mentions_numbers: self.resumed_uses_numbers == Some(true),
+        };
+        let resumed = resume::resumption(self.connection, self.notes, word, &new)?;
+        graph.resumed.push(resumed);
         Ok(())
     }
 

@@ -161,8 +161,10 @@ fn list(
             "no files"
         };
         let message = format!("{option}: job {} has {what}", job.number);
-        return Err(Failure::new(ErrorCode::NotFound, message)
-            .hint(format!("See: zg job ls {}", job.number)));
+        return Err(Failure::new(ErrorCode::NotFound, message).hint(format!(
+            "See: zg job ls {0}. In an input, a chunk is named by its number, as in job:{0}.3",
+            job.number
+        )));
     }
     Ok(found)
 }

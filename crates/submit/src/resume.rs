@@ -12,21 +12,37 @@ use client::{
 };
 use wire::job::ObjectList;
 use wire::record::JobRecord;
-use wire::{ChunkState, ErrorCode};
+use wire::{ChunkState, ErrorCode, JobId};
 
 use crate::table;
+use crate::transfer::Import;
 
-/// Lets `draft` take over the results of the job that `word` selects. An empty word is the newest
-/// from the same folder with the same command. `files` and `objects` are those of `draft`.
+/// The job that resumes another, before it is submitted.
+pub struct NewJob<'a> {
+    pub draft: &'a JobDraft,
+    pub table: &'a LoadedTable,
+    pub files: &'a SentFiles,
+    pub objects: &'a ObjectList,
+    pub imports: &'a [Import],
+    /// True if its command or one of its programs has the word `ZG_CHUNK`.
+    pub mentions_numbers: bool,
+}
+
+/// Lets a new job take over the results of the one that `word` selects. An empty word is the newest
+/// from the same folder with the same command.
 pub fn resumption(
     connection: &mut Connection,
     notes: &dyn Notes,
     word: &str,
-    draft: &JobDraft,
-    table: &LoadedTable,
-    files: &SentFiles,
-    objects: &ObjectList,
+    new: &NewJob<'_>,
 ) -> Result<Resumption, Failure> {
+    let NewJob {
+        draft,
+        table,
+        files,
+        objects,
+        ..
+    } = *new;
     let earlier = if word.is_empty() {
         newest(connection, draft)?
     } else {
@@ -55,6 +71,21 @@ pub fn resumption(
     })?;
     moved.retain(|before, _| finished.contains(before));
 
+    let numbers = Vec::from_iter(
+        moved
+            .iter()
+            .map(|(before, now)| (earlier.array.number(*before), draft.spec.array.number(*now))),
+    );
+    let have_moved = numbers.iter().any(|(before, now)| before != now);
+    if have_moved && (new.mentions_numbers || has_placeholder(draft)) {
+        let why = "its rows have other numbers now, and the command or a script uses those";
+        return Err(refused(why.into()).hint("Add new rows only at the end, or use --cache"));
+    }
+    if let Some(chunk) = with_other_parent(connection, &definition, draft, &numbers)? {
+        let why = format!("chunk {chunk} would get the results of another row than before");
+        return Err(refused(why).hint("Add new rows only at the end, or use --cache"));
+    }
+
     let kept = moved.len();
     let total = draft.spec.array.count();
     notes.note(&format!(
@@ -62,6 +93,13 @@ pub fn resumption(
     ));
 
     let mut changed = changed_variables(&definition, draft);
+    changed.extend(changed_results(connection, &definition, new)?);
+
+    // These are not searched for the word.
+    let inputs = &draft.spec.inputs;
+    if have_moved && (inputs.image.or(inputs.stdin).is_some() || !inputs.uses.is_empty()) {
+        changed.push("$ZG_CHUNK".into());
+    }
     if !draft.spec.project.chunk_inputs.is_empty() {
         let before = connection.sent_files(&definition)?;
         changed.extend(changed_files(&before, files, &moved)?);
@@ -71,14 +109,6 @@ pub fn resumption(
             files,
             &moved,
         )?);
-    }
-
-    let has_number = |(before, now): (&u32, &u32)| {
-        earlier.array.number(*before) == draft.spec.array.number(*now)
-    };
-    if uses_numbers(draft) && !moved.iter().all(has_number) {
-        let why = "its rows have other numbers now, and the command uses those".to_owned();
-        return Err(refused(why).hint("Add new rows only at the end, or use --cache"));
     }
 
     if let Some(first) = changed.first().filter(|_| kept > 0) {
@@ -110,19 +140,92 @@ pub fn changed_variables(earlier: &JobDraft, new: &JobDraft) -> Vec<String> {
         .collect()
 }
 
-/// True if the command or an option depends on the number of a chunk. A job that follows another
-/// chunk by chunk has its rows, so that does not count.
-fn uses_numbers(draft: &JobDraft) -> bool {
+/// True if a variable depends on the number of a chunk.
+fn has_placeholder(draft: &JobDraft) -> bool {
     let command = &draft.spec.command;
     let mut words = command
         .arguments
         .iter()
         .chain(command.chunk_environment.values());
-    words.any(|word| {
-        ["ZG_CHUNK", "%{CHUNK"]
-            .iter()
-            .any(|it| Text::from(it).is_in(word))
-    })
+    words.any(|word| Text::from("%{CHUNK").is_in(word))
+}
+
+/// The definition of a job whose results are inputs. `None` if it was forgotten.
+fn parent_of(connection: &mut Connection, job: JobId) -> Result<Option<JobDraft>, Failure> {
+    match connection.job_by_id(job) {
+        Ok(record) => Ok(Some(connection.definition(&record)?)),
+        Err(error) if matches!(error.code(), Ok(ErrorCode::UnknownJob)) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The first kept chunk that follows another row of a job than it did. `numbers` has the earlier and
+/// the new number of each.
+fn with_other_parent(
+    connection: &mut Connection,
+    earlier: &JobDraft,
+    new: &JobDraft,
+    numbers: &[(u64, u64)],
+) -> Result<Option<u64>, Failure> {
+    for input in new.spec.inputs.results.iter().filter(|it| it.is_same_chunk) {
+        let mut inputs = earlier.spec.inputs.results.iter();
+        let before = inputs.find(|it| it.is_same_chunk && it.to == input.to);
+
+        let mut tables = Vec::new();
+        for job in before.into_iter().chain([input]).map(|it| it.job) {
+            if let Some(parent) = parent_of(connection, job)? {
+                tables.push(connection.load_table(&parent)?);
+            }
+        }
+
+        for (before, now) in numbers {
+            let is_same = match &tables[..] {
+                [one, other] if !other.table.is_empty() => one.row(*before)? == other.row(*now)?,
+                _ => before == now,
+            };
+            if !is_same {
+                return Ok(Some(*now));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// The jobs and the imported URLs that the new job uses, and the earlier one did not.
+fn changed_results(
+    connection: &mut Connection,
+    earlier: &JobDraft,
+    new: &NewJob<'_>,
+) -> Result<Vec<String>, Failure> {
+    let before = &earlier.spec.inputs.uses;
+
+    let mut changed = Vec::new();
+    for job in new
+        .draft
+        .spec
+        .inputs
+        .uses
+        .iter()
+        .filter(|it| !before.contains(it))
+    {
+        let Some(import) = new.imports.iter().find(|it| it.draft.job == *job) else {
+            changed.push(format!(
+                "the input from job {}",
+                connection.job_by_id(*job)?.number
+            ));
+            continue;
+        };
+
+        // Each submit has an import of its own, whose table has the versions.
+        let mut is_known = false;
+        for other in before {
+            is_known |= parent_of(connection, *other)?.is_some_and(|it| {
+                (&it.spec.table, &it.inputs) == (&import.draft.spec.table, &import.draft.inputs)
+            });
+        }
+        changed.extend((!is_known).then(|| import.summary.clone()));
+    }
+    Ok(changed)
 }
 
 /// The inputs of kept chunks whose content differs now.

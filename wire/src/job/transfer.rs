@@ -62,7 +62,7 @@ pub struct RowUrl {
     /// The input path at which the chunk finds it.
     pub to: Vec<u8>,
     /// The column whose cell is the URL, if it is not put together.
-    column: Option<String>,
+    pub column: Option<String>,
 }
 
 /// What a transfer that writes results has to do.

@@ -13,6 +13,7 @@ mod keys;
 mod layout;
 mod machine;
 mod masters;
+mod mentions;
 mod mounting;
 mod named_paths;
 mod objects;

@@ -64,7 +64,12 @@ impl ChunkFiles {
 
     /// Adds the URLs of one chunk.
     fn add_urls(&mut self, urls: Vec<RowUrl>) -> Result<(), Failure> {
-        for RowUrl { url, to, .. } in &urls {
+        for RowUrl { url, to, column } in &urls {
+            if column.is_none() && url.starts_with("http") && url.contains('#') {
+                let message = format!("the server would not get the end of {url}");
+                return Err(Failure::usage(message).hint("Write # as %23"));
+            }
+
             let is_in_the_way =
                 |it: &&RowUrl| it.url != *url && as_path(to).starts_with(as_path(&it.to));
             if let Some(other) = urls.iter().find(is_in_the_way) {

@@ -238,16 +238,27 @@ impl Stager {
 
         key.add("tree", &[&input.path]);
 
+        self.for_each_page(input, |page| {
+            key.add_tree(&input.path, page);
+            Ok(())
+        })
+    }
+
+    /// Visits an input that is a tree. The listing of an array's results comes as several.
+    pub(super) fn for_each_page(
+        &self,
+        input: &InputFile,
+        mut visit: impl FnMut(&Tree<Vec<u8>>) -> Result<(), InputError>,
+    ) -> Result<(), InputError> {
         let decode = |bytes| Tree::decode(bytes).map_err(|error| error.to_string());
         let bytes = self.read_tree(input)?;
         let Some(listing) = Listing::decode(input.address.file, &bytes).transpose()? else {
-            key.add_tree(&input.path, &decode(bytes)?);
-            return Ok(());
+            return visit(&decode(bytes)?);
         };
 
         for first in (0..listing.count()).step_by(PAGE_CHUNKS as usize) {
             let page = ChunkRange::new(first, PAGE_CHUNKS.min(listing.count() - first));
-            key.add_tree(&input.path, &decode(listing.tree(page, &self.reader())?)?);
+            visit(&decode(listing.tree(page, &self.reader())?)?)?;
         }
         Ok(())
     }

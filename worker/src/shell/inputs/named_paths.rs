@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use content::view::Found;
 use sandbox::AsUser;
 use wire::Hash;
-use wire::job::{as_path, without_dots};
+use wire::job::{as_path, is_system_software, replace, without_dots};
 use wire::reads::{Access, Read};
 
 use super::keys::KeyHasher;
@@ -91,14 +91,10 @@ impl PathFinder<'_> {
         texts.extend(spec.project.program.clone());
         texts.extend(self.run.row.0.iter().map(|(_, cell)| cell.clone()));
 
-        let mut words = BTreeSet::new();
-        for text in &texts {
-            words.insert(&text[..]);
-            words.extend(text.split(|byte| SEPARATORS.contains(byte)));
-        }
+        texts.extend(self.paths_in_variables(&texts));
 
         let mut paths = BTreeSet::new();
-        for word in words.into_iter().filter(|word| !word.is_empty()) {
+        for word in &BTreeSet::from_iter(texts.iter().flat_map(|text| words_of(text))) {
             let path = self.of_machine(as_path(before_wildcard(word)));
             paths.extend(path.iter().flat_map(|path| with_prefix(path)));
             if !word.contains(&b'/') {
@@ -106,6 +102,33 @@ impl PathFinder<'_> {
             }
         }
         paths
+    }
+
+    /// The values of variables that are files, or paths that the command gets by their names.
+    fn paths_in_variables(&self, texts: &[Vec<u8>]) -> Vec<Vec<u8>> {
+        let command = &self.run.job.spec.command;
+        let values = self.run.values();
+        let own = command.chunk_environment.iter();
+        let own = own.filter_map(|(name, it)| Some((name, values.with_placeholders(it).ok()?)));
+        let shared = command
+            .environment
+            .iter()
+            .map(|(name, it)| (name, it.clone()));
+
+        let is_named = |name: &[u8]| {
+            let mut words = texts
+                .iter()
+                .flat_map(|it| it.split(|byte| *byte == b'$').skip(1));
+            words.any(|it| it.strip_prefix(b"{").unwrap_or(it).starts_with(name))
+        };
+        let counts = |(name, value): &(&Vec<u8>, Vec<u8>)| {
+            let path = as_path(value);
+            path.is_absolute() && !is_system_software(path) && (path.is_file() || is_named(name))
+        };
+        own.chain(shared)
+            .filter(counts)
+            .map(|(_, value)| value)
+            .collect()
     }
 
     /// The first file with this name in `PATH`, unless that is one of the view.
@@ -159,6 +182,24 @@ impl PathFinder<'_> {
         let is_named = !is_own && !is_in(&VOLATILE) && path != Path::new("/");
         is_named.then_some(path)
     }
+}
+
+/// The parts of an argument that may be paths.
+fn words_of(text: &[u8]) -> Vec<Vec<u8>> {
+    let unescaped = replace(text, b"\\ ", b"\0");
+    let quoted = text.split(|byte| b"\"'".contains(byte));
+    let plain = unescaped.split(|byte| SEPARATORS.contains(byte));
+
+    let mut words = Vec::new();
+    for part in [text].into_iter().chain(quoted).chain(plain) {
+        let after_option = part.strip_prefix(b"-").and_then(|it| it.get(1..));
+        let after_name = part.splitn(2, |byte| *byte == b'=').nth(1);
+        let found = [Some(part), after_option, after_name].into_iter().flatten();
+        words.extend(found.map(|word| replace(word, b"\0", b" ").into_owned()));
+    }
+
+    words.retain(|word| !word.is_empty());
+    words
 }
 
 /// The path if it exists, and the files whose names add an extension to it. Programs find an index

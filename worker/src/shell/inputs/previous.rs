@@ -12,7 +12,7 @@ use wire::result::{Bundle, OutputEntry};
 use wire::{EntryKind, FileAddress, bytes_text};
 
 use super::stage::Stager;
-use crate::listing::outputs_of_each;
+use crate::listing::{OutputScope, outputs_of_each};
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::user::give;
 use crate::supply::InputError;
@@ -40,7 +40,9 @@ impl Stager {
     }
 
     fn write_bundle(&self, bundle: &Bundle, root: &DirectoryHandle) -> Result<(), InputError> {
-        for (name, entry, place) in outputs_of_each(&[*bundle], &self.reader())?.concat() {
+        for (name, entry, place) in
+            outputs_of_each(&[*bundle], OutputScope::Inside, &self.reader())?.concat()
+        {
             // A newer attempt may have a file or link where an older one has a directory.
             let to = match root.entry(&name) {
                 Err(error) if error.kind() == std::io::ErrorKind::NotADirectory => continue,

@@ -9,7 +9,7 @@ use wire::result::OutputEntry;
 use wire::{EntryKind, bytes_text};
 
 use super::stage::{InputFile, Stager};
-use crate::listing::{PAGE_CHUNKS, Placed, outputs_of_each};
+use crate::listing::{OutputScope, PAGE_CHUNKS, Placed, outputs_of_each};
 use crate::shell::directory::place_of;
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::supply::InputError;
@@ -42,7 +42,7 @@ impl Stager {
         let mut list = Vec::new();
         let mut outputs = Vec::new();
         if order.is_merged {
-            outputs = self.merged_outputs(&job)?;
+            outputs = self.merged_outputs(&job, OutputScope::AllFiles)?;
             add_lines(&mut list, None, &outputs)?;
         } else if order.is_manifest {
             self.list_all(&mut list, run, order, layout)?;
@@ -50,7 +50,7 @@ impl Stager {
             let number = run.chunk_number();
             let index = job.array.index(number);
             let index = index.ok_or_else(|| format!("job {} has no chunk {number}", job.number))?;
-            outputs = self.chunk_outputs(&job, number)?.1;
+            outputs = self.chunk_outputs(&job, number, OutputScope::AllFiles)?.1;
             add_lines(&mut list, layout.directory(index, &run.row), &outputs)?;
         }
 
@@ -76,10 +76,11 @@ impl Stager {
 
         for page in bundles.chunks(PAGE_CHUNKS as usize) {
             let (indexes, bundles): (Vec<u32>, Vec<_>) = page.iter().copied().unzip();
-            for (index, outputs) in indexes
-                .into_iter()
-                .zip(outputs_of_each(&bundles, &self.reader())?)
-            {
+            for (index, outputs) in indexes.into_iter().zip(outputs_of_each(
+                &bundles,
+                OutputScope::AllFiles,
+                &self.reader(),
+            )?) {
                 let read = |position, piece| piece_of(&factors[&position], piece);
                 let row = layout.table.row(layout.array.number(index), read)?;
                 add_lines(list, layout.directory(index, &row), &outputs)?;

@@ -10,10 +10,13 @@ use std::sync::Mutex;
 
 use content::view::{Found, LayerEntry, NodeContent, View, ViewNode};
 use wire::job::{as_path, is_system_software};
-use wire::reads::{Access, BYTECODE_DIRECTORY, RECORD_SIZE_MAX, Read, ReadRecord};
+use wire::reads::{
+    Access, BYTECODE_DIRECTORY, COUNT_WORD, RECORD_SIZE_MAX, Read, ReadRecord, SEARCHED_HEAD_SIZE,
+};
 use wire::{EntryKind, FileAddress, Hash};
 
 use super::keys::KeyHasher;
+use super::mentions::{SEARCHED_SIZE_MAX, variables_in};
 use super::reuse::CachedJob;
 use super::view::StagedView;
 use crate::listing::StoredReader;
@@ -21,12 +24,6 @@ use crate::lock;
 use crate::mount::{TreeBytes, UsedPaths};
 use crate::shell::runs::chunk_run::ChunkRun;
 
-const NUMBER_WORD: &[u8] = b"ZG_CHUNK";
-const COUNT_WORD: &[u8] = b"ZG_CHUNK_COUNT";
-
-/// Larger files are data, and not searched for these words, unless they are executable. In bytes.
-const SEARCHED_SIZE_MAX: u64 = 16 << 20;
-const SEARCHED_ROW_SIZE_MAX: u64 = 1 << 20;
 const SEARCH_STEP: u64 = 4 << 20;
 
 /// Bytes of a read in a record at most, besides its path.
@@ -73,7 +70,16 @@ pub(crate) fn record_of(
         reads.extend(view.read(*access, path));
     }
     reads.extend(view.variable_reads(&reads, stored));
+    for (access, path) in miss.mentions.clone() {
+        let found = view.found(access, as_path(&path));
+        reads.push(Read {
+            access,
+            path,
+            found,
+        });
+    }
     reads.sort();
+    reads.dedup();
 
     let size: usize = reads.iter().map(|it| it.path.len() + READ_SIZE).sum();
     let has_lost_trace = trace.is_none() && run.staged.mounted_view().is_some();
@@ -322,18 +328,19 @@ impl<'a> RunReads<'a> {
         let size_max = match staged.rows_layer == Some(at.layer) {
             true if self.run.staged.withholds_rows() => 0,
             _ if entry.is_executable() => u64::MAX,
-            true => SEARCHED_ROW_SIZE_MAX,
+            true => SEARCHED_HEAD_SIZE,
             false => SEARCHED_SIZE_MAX,
         };
-        let Some((file, start)) = view.place(at).filter(|_| entry.length() <= size_max) else {
+        let searched = entry.length().min(size_max);
+        let Some((file, start)) = view.place(at).filter(|_| searched > 0) else {
             return found;
         };
         if let Some(known) = lock(&self.memory.mentions).get(&entry.hash()) {
             return known.clone();
         }
 
-        for offset in (0..entry.length()).step_by(SEARCH_STEP as usize) {
-            let length = (entry.length() - offset).min(SEARCH_STEP + COUNT_WORD.len() as u64);
+        for offset in (0..searched).step_by(SEARCH_STEP as usize) {
+            let length = (searched - offset).min(SEARCH_STEP + COUNT_WORD.len() as u64);
             let address = FileAddress {
                 file: file.file(),
                 piece: Some((start + offset, length)),
@@ -347,14 +354,6 @@ impl<'a> RunReads<'a> {
         lock(&self.memory.mentions).insert(entry.hash(), found.clone());
         found
     }
-}
-
-fn variables_in(bytes: &[u8]) -> impl Iterator<Item = Access> {
-    let starts = (0..bytes.len()).filter(|at| bytes[*at] == NUMBER_WORD[0]);
-    starts.filter_map(|at| match &bytes[at..] {
-        rest if rest.starts_with(COUNT_WORD) => Some(Access::ChunkCount),
-        rest => rest.starts_with(NUMBER_WORD).then_some(Access::ChunkNumber),
-    })
 }
 
 /// The entry that has the bytes of a file, or completes the listing of a directory.

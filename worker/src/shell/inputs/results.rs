@@ -17,7 +17,8 @@ use super::masters::MasterQueries;
 use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
 use crate::listing::{
-    PAGE_CHUNKS, Placed, StoredReader, check_contents, compose, outputs_of_each, restore,
+    OutputScope, PAGE_CHUNKS, Placed, StoredReader, check_contents, compose, outputs_of_each,
+    restore,
 };
 use crate::shell::directory::place_of;
 use crate::supply::InputError;
@@ -68,7 +69,7 @@ impl Stager {
         number: Option<u64>,
     ) -> Result<InputFile, InputError> {
         if wanted.is_merged {
-            return self.tree_of(&self.merged_outputs(job)?, &wanted.to);
+            return self.tree_of(&self.merged_outputs(job, OutputScope::Inside)?, &wanted.to);
         }
 
         let is_array = job.array.directory(0).is_some();
@@ -79,7 +80,7 @@ impl Stager {
             None => split_chunk_number(&wanted.path)?,
         };
 
-        let (state, outputs) = self.chunk_outputs(job, number)?;
+        let (state, outputs) = self.chunk_outputs(job, number, OutputScope::Inside)?;
         if path.is_empty() {
             return self.tree_of(&outputs, &wanted.to);
         }
@@ -116,6 +117,7 @@ impl Stager {
         &self,
         job: &JobRecord,
         number: u64,
+        scope: OutputScope,
     ) -> Result<(ChunkState, Vec<Placed>), InputError> {
         let masters = self.masters()?;
         let chunk = job.array.index(number);
@@ -129,7 +131,7 @@ impl Stager {
         }
 
         let bundle = record.result.and_then(|result| result.bundle);
-        let outputs = outputs_of_each(bundle.as_slice(), &self.reader())?;
+        let outputs = outputs_of_each(bundle.as_slice(), scope, &self.reader())?;
         Ok((record.state, outputs.concat()))
     }
 
@@ -204,7 +206,11 @@ impl Stager {
     }
 
     /// The files of all finished chunks. Fails if two chunks differ at the same path.
-    pub(super) fn merged_outputs(&self, job: &JobRecord) -> Result<Vec<Placed>, InputError> {
+    pub(super) fn merged_outputs(
+        &self,
+        job: &JobRecord,
+        scope: OutputScope,
+    ) -> Result<Vec<Placed>, InputError> {
         let bundles: Vec<Bundle> = self.finished_bundles(job.job)?.into_values().collect();
         let mut merged: BTreeMap<Vec<u8>, Placed> = BTreeMap::new();
         let conflict = |name: &[u8]| {
@@ -214,7 +220,7 @@ impl Stager {
             )
         };
         for page in bundles.chunks(PAGE_CHUNKS as usize) {
-            for output in outputs_of_each(page, &self.reader())?.concat() {
+            for output in outputs_of_each(page, scope, &self.reader())?.concat() {
                 let content =
                     |(_, entry, _): &Placed| (entry.kind, entry.hash, entry.target.clone());
                 match merged.get(&output.0) {

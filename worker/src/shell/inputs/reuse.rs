@@ -9,6 +9,7 @@ use wire::reads::{Access, Read, ReadRecord};
 use wire::result::Bundle;
 use wire::{ChunkState, Hash};
 
+use super::mentions::{JobMentions, Mentions};
 use super::named_paths::MachineStamps;
 use super::reads::{ReadMemory, RunReads};
 use super::stage::{InputFile, Stager};
@@ -29,15 +30,18 @@ pub(crate) struct CachedJob {
     earlier: BTreeMap<Hash, Vec<Bundle>>,
     pub(super) memory: ReadMemory,
     stamps: MachineStamps,
+    mentions: JobMentions,
 }
 
 /// What a run that is not reused knows before its program starts.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct CacheMiss {
     /// The paths of the machine that its command names.
     pub(super) named: Vec<Read>,
     /// See `ReadRecord::miss`.
     pub(super) changed: Option<Read>,
+    /// What its files outside the view mention.
+    pub(super) mentions: Mentions,
 }
 
 impl Stager {
@@ -54,6 +58,7 @@ impl Stager {
             earlier: earlier.map_err(|error| error.about("the keys of an earlier job"))?,
             memory: ReadMemory::default(),
             stamps: MachineStamps::default(),
+            mentions: JobMentions::of(files),
         })
     }
 
@@ -95,7 +100,7 @@ impl Stager {
         let key = self.chunk_key(run, cached.shared, files)?;
         let mut miss = CacheMiss {
             named: self.named_paths(run, &cached.stamps, isolation),
-            changed: None,
+            ..CacheMiss::default()
         };
 
         let mount = self.context.mount.as_ref();
@@ -136,6 +141,18 @@ impl Stager {
         });
         run.miss = (!is_reused).then(|| Arc::new(miss));
         Ok(())
+    }
+
+    /// Completes what a run that is not reused knows. `files` now include its objects.
+    pub(super) fn search_inputs(&self, run: &mut ChunkRun, files: &[InputFile]) {
+        let Some((miss, cached)) = run.miss.take().zip(run.staged.cached.as_ref()) else {
+            return;
+        };
+
+        run.miss = Some(Arc::new(CacheMiss {
+            mentions: self.mentions(run, &cached.mentions, files, &miss.named),
+            ..Arc::unwrap_or_clone(miss)
+        }));
     }
 
     /// `None` if it cannot be read, which only costs a run.

@@ -251,7 +251,7 @@ pub(crate) struct Stager {
 }
 
 /// An input file of a job, or a piece of one.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(crate) struct InputFile {
     pub(crate) address: FileAddress,
     pub(crate) hash: Option<Hash>,
@@ -384,6 +384,7 @@ impl Stager {
         }
         let stores = take_stores(&mut run);
         files.extend(self.fetch_objects(&run, &stores)?);
+        self.search_inputs(&mut run, &files);
         if run.job.spec.is_transfer() {
             run.secrets.insert(STORES_VARIABLE.into(), stores);
         }
@@ -734,7 +735,7 @@ impl Stager {
         })
     }
 
-    fn length_of(&self, wanted: Wanted) -> Result<u64, InputError> {
+    pub(super) fn length_of(&self, wanted: Wanted) -> Result<u64, InputError> {
         match wanted.length {
             Some(length) => Ok(length),
             None => self.fetch(wanted.file, wanted.hash, None, NeededData::Length),

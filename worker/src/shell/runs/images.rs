@@ -26,7 +26,7 @@ const LIMITS: UnpackLimits = UnpackLimits {
 #[derive(Debug)]
 pub(crate) struct UnpackedImage {
     pub(super) runtime: Result<ContainerRuntime, NoRuntime>,
-    pub(super) root: PathBuf,
+    pub(crate) root: PathBuf,
     /// The image, or why it cannot be used.
     pub(crate) image: Result<Image, UnusableImage>,
     /// Environment variables from the image, by name and value.

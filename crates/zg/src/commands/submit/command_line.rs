@@ -80,15 +80,16 @@ impl JobCommandLine {
             return graph_file::prepare(connection, file, self.request, defaults, output);
         }
         let mut builder = DraftBuilder::new(connection, defaults, output);
-        builder.add(draft::with_script_options(
+        let request = draft::with_script_options(
             JobRequest {
                 command: self.command,
                 ..self.request
             },
             output,
-        )?)?;
-        if let Some(word) = &self.resume {
-            builder.resume(word)?;
+        )?;
+        match &self.resume {
+            Some(word) => builder.add_resumed(request, word)?,
+            None => builder.add(request)?,
         }
         builder.finish()
     }

@@ -333,6 +333,10 @@ impl JobComparison {
                     RunReason::Other(format!("they had not finished in job {}", self.number)),
                     None,
                 ),
+                Some(input) if has_objects => (
+                    RunReason::Changed,
+                    Some(format!("{name} or {}", printable(&input.to))),
+                ),
                 Some(input) => (
                     RunReason::Changed,
                     Some(format!("the results in {}", printable(&input.to))),
