@@ -3,7 +3,9 @@
 use crate::scenario::*;
 use wire::credit::JobCredit;
 use wire::event::LogEvent;
-use wire::job::{CHUNK_FILES_PATH, Dependency, Input, JobBody, JobSpec, ResultInput};
+use wire::job::{
+    CHUNK_FILES_PATH, Dependency, FactorRows, Input, JobBody, JobSpec, ResultInput, TableFactor,
+};
 use wire::owner::JobOwner;
 use wire::{
     ArraySpec, ChunkRange, ChunkState, DependencyKind, FileId, FixedPart, JobId, JobState,
@@ -292,6 +294,25 @@ fn a_worker_first_gets_the_chunks_that_it_had() {
             ["w1 j2 0+1", "w1 j2 3+1", "w1 j2 5+1"]
         );
     }
+}
+
+#[test]
+fn the_rows_of_a_table_stay_with_their_workers_if_one_of_their_files_changes() {
+    let with_tree = |tree| {
+        let mut job = a_job("1-4").with_tree(tree, CHUNK_FILES_PATH, 16 * MIB);
+        let values = vec![b"1-4".to_vec()];
+        job.spec.table.factors.push(TableFactor {
+            columns: vec!["file".into()],
+            rows: FactorRows::Values { values },
+        });
+        job.spec.command.submit_dir = Some(b"/home/ann".to_vec());
+        job
+    };
+
+    let mut cluster = a_cluster(2);
+    cluster.run(j(1), with_tree(20), &[1, 2, 1, 2]);
+    cluster.submit(j(2), with_tree(21));
+    assert_eq!(cluster.free(&[2, 2]), ["w2 j2 1+1", "w2 j2 3+1"]);
 }
 
 #[test]
