@@ -183,18 +183,6 @@ def test_five_times_the_room_of_storage_streams_through(ann, store):
     assert "had dropped" in ann.ok("zg explain large")
 
 
-def test_a_job_that_waits_for_room_says_so(ann, store):
-    ann.ok("zg job remove $(zg -q list --all | paste -sd,)")
-    script = "head -c 8M /dev/urandom > random"
-    number = ann.ok(f"zg -q submit --array 1-{ROOM_MIB // 3} --shell '{script}'").strip()
-    until("it waits", lambda: "wait for room" in ann.ok(f"zg explain {number}"))
-    ann.fails("zg doctor >&2", f"keep most: job {number} of ann")
-
-    ann.ok(f"zg cancel {number}; zg wait {number}; zg job remove {number}")
-    probe = "head -c 20M /dev/urandom > ../probe; zg file put ../probe"
-    until("there is room", lambda: ann.run(probe).code == 0, 120)
-
-
 def test_results_go_to_a_url_from_a_get_and_from_a_graph(ann, store):
     ann.ok("zg run --param n=1-2 --shell 'mkdir d; echo {n} > d/a; ln -s d link'")
     ann.ok("zg get last 's3://lab/by/n{n}/'")
@@ -246,3 +234,16 @@ def test_keys_reach_only_transfers_and_a_refusal_comes_before_the_work(ann, stor
     for option in ["--input", "--each-file", "--get"]:
         ann.fails(f"zg run {option} s3://lab/in -- true", "denied", "zg store add s3://lab")
     assert ann.json("job info last", "job")["number"] == last
+
+
+def test_a_job_that_waits_for_room_says_so(ann, store):
+    """This leaves little room, so it comes last."""
+    ann.ok("zg job remove $(zg -q list --all | paste -sd,)")
+    script = "head -c 8M /dev/urandom > random"
+    number = ann.ok(f"zg -q submit --array 1-{ROOM_MIB // 3} --shell '{script}'").strip()
+    until("it waits", lambda: "wait for room" in ann.ok(f"zg explain {number}"))
+    ann.fails("zg doctor >&2", f"keep most: job {number} of ann")
+
+    ann.ok(f"zg cancel {number}; zg wait {number}; zg job remove {number}")
+    probe = "head -c 20M /dev/urandom > ../probe; zg file put ../probe"
+    until("there is room", lambda: ann.run(probe).code == 0, 120)

@@ -254,7 +254,7 @@ def test_what_a_chunk_writes_to_the_home_is_its_result_alone(ann):
     run = "zg run --node worker1 --jobs 1 --param n=1-3 --get ../got"
     ann.ok(f"{run} -- sh write.sh {{n}}", "#\n" * 3)
 
-    home = f"../got/3/.zg/root{ann.home}"
+    home = f"../got/n=3/.zg/root{ann.home}"
     ann.ok(f"ls -A {home}; cat {home}/.gitconfig", ".gitconfig\nnew\n#\n3\n")
 
 

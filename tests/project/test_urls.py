@@ -149,15 +149,18 @@ def test_the_urls_of_a_row_are_files_which_each_worker_fetches_once(ann, origin,
     dry = f"zg run --dry-run --param x={origin.url}/one/a --input {{x}} -- cat {{x}}"
     ann.ok(dry, "cat one/a\n")
 
-    cluster.operator.ok(f"zg user set-unix-user ann ann:{ann.user_id}")
     for options, expected in [
         (f"--input '{origin.url}/one/{{s}}' -- cat {{s}}", "one/a\none/b\n"),
         (f"--input '{origin.url}/one/{{s}}:in/f' -- cat in/f", "one/a\none/b\n"),
         ("--input {y}:f --no-input --shell 'echo {y}; cat $ZG_PARAM_y'", "f\ntwo/a\nf\ntwo/b\n"),
-        ("--input {y} --cwd /tmp -- cat {y}", "two/a\ntwo/b\n"),
         ("--stdin {y} -- cat", "two/a\ntwo/b\n"),
     ]:
         ann.ok(f"{sheet} {options}", expected)
+
+    # Only a worker without root serves a Unix user that its machine lacks.
+    if cluster.rootless:
+        cluster.operator.ok(f"zg user set-unix-user ann ann:{ann.user_id}")
+        ann.ok(f"{sheet} --input {{y}} --cwd /tmp -- cat {{y}}", "two/a\ntwo/b\n")
 
     both = f"--input '{origin.url}/one/{{s}}' --input '{origin.url}/two/{{s}}'"
     ann.fails(f"{sheet} {both} -- true", "would both be at a")

@@ -106,7 +106,9 @@ def test_each_chunk_gets_pristine_inputs_and_returns_only_its_own_changes(ann):
     )
 
     for number, name in enumerate(rows, 1):
-        assert files_below(ann.home / f"got/{number:03}") == expected[name], f"{number}: {name}"
+        count = rows[:number].count(name)
+        got = ann.home / "got" / (f"line={name}~{count}" if count > 1 else f"line={name}")
+        assert files_below(got) == expected[name], f"{number}: {name}"
 
 
 def test_a_chunk_with_its_own_file_changes_no_file_of_another(ann):
@@ -116,8 +118,8 @@ def test_a_chunk_with_its_own_file_changes_no_file_of_another(ann):
 
     ann.ok(f"zg run --each-file 'in/*.txt' --get ../got --shell '{script}'", "40\n" * 40)
 
-    for number, name in enumerate(names, 1):
-        got = ann.home / f"got/{number:02}"
+    for name in names:
+        got = ann.home / f"got/in/{name}.txt"
         assert set(files_below(got)) == {"copy", "header", f"in/{name}.txt"}
         assert (got / f"in/{name}.txt").read_text() == f"head\n{name}\n"
 
