@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::support::{Dev, Mark, command_lines, run, signal, until, wait_for};
+use crate::support::{CommandOutput, Dev, Mark, command_lines, run, signal, until, wait_for};
 
 #[test]
 fn lists_and_status_show_the_state_of_the_cluster() {
@@ -361,13 +361,23 @@ fn a_canceled_job_leaves_nothing_running() {
     mark.expect_gone();
 }
 
-#[test]
-fn interrupting_a_run_cancels_its_job() {
-    let dev = Dev::start(1);
+/// Starts `zg run` with these options, and presses Ctrl-C when the masters know that a chunk runs.
+/// Its process exists earlier, and Ctrl-C then cancels even a job of one chunk.
+fn interrupt_a_run(dev: &Dev, options: &[&str]) -> CommandOutput {
     let mark = Mark::new();
-    let mut command = dev.command(&["run", "--env", mark.variable(), "--", "sleep", "1000"]);
+    let words = [
+        &["run", "--env", mark.variable()],
+        options,
+        &["--", "sleep", "1000"],
+    ];
+    let mut command = dev.command(&words.concat());
     let thread = std::thread::spawn(move || run(&mut command));
+
     mark.wait_for(1);
+    dev.wait_until("a chunk runs", || {
+        dev.chunks("last")[0]["state"] == "running"
+    });
+
     let is_run = |words: &[String]| {
         ["run", mark.variable()]
             .iter()
@@ -375,13 +385,26 @@ fn interrupting_a_run_cancels_its_job() {
     };
     let zg = until(|| command_lines().find(|(_, words)| is_run(words))).expect("zg runs");
     signal(zg.0, libc::SIGINT);
-    let number = &dev.job("last")["number"];
-    thread
-        .join()
-        .expect("no panic")
-        .expect_error(130, &[&format!("Job {number} was canceled")]);
-    assert_eq!(dev.wait("last")["state"], "canceled");
+
+    let output = thread.join().expect("no panic");
     mark.expect_gone();
+    output
+}
+
+#[test]
+fn interrupting_a_run_of_several_chunks_cancels_its_job() {
+    let dev = Dev::start(1);
+
+    interrupt_a_run(&dev, &["--array", "1-2"]).expect_error(130, &["Job 1 was canceled"]);
+    assert_eq!(dev.wait("last")["state"], "canceled");
+}
+
+#[test]
+fn interrupting_a_run_of_one_chunk_interrupts_its_program() {
+    let dev = Dev::start(1);
+
+    interrupt_a_run(&dev, &[]).expect_error(130, &["killed by signal 2"]);
+    assert_eq!(dev.wait("last")["state"], "failed");
 }
 
 #[test]
