@@ -167,6 +167,63 @@ def test_the_urls_of_a_row_are_files_which_each_worker_fetches_once(ann, origin,
     ann.fails(f"{sheet} --input '{origin.url}/none/{{s}}' -- true", "/none/a does not exist")
 
 
+def test_no_input_of_a_chunk_hides_another(ann, origin):
+    origin.files |= {"/in/x": b"remote\n", "/other/x": b"other\n"}
+    url = f"{origin.url}/in/x"
+    ann.write({"in/x": "local\n", "mine": "mine\n", "sheet.csv": f"old,new\nin/x,{url}\n"})
+    sheet = "--each-row sheet.csv"
+    row = f"--param a=in --input '{origin.url}/{{a}}/x'"
+
+    for options in [
+        f"--each-file new={url} --each-file 'old=in/*' -- cat {{old}} {{new}}",
+        f"{sheet} --input {{old}} --input {{new}} --no-input -- cat {{old}} {{new}}",
+        f"{sheet} --input {{new}} --shell 'cat $ZG_PARAM_old {{new}}'",
+        f"--each-file {url} --shell 'cat ./in/{{file.name}} {{file}}'",
+        f"--each-file {url} --input in -- true",
+        f"--each-file {url} --input {origin.url}/other/x:in -- true",
+        f"{row} --input {origin.url}/other/x -- cat x",
+        f"{row} --input mine:x -- cat x",
+        f"{sheet} --input {{old}}:x --input mine:x -- cat x",
+        f"{sheet} --input {{old}}:mine --input mine -- cat mine",
+    ]:
+        ann.fails(f"zg run {options}", "would both be at", "another path")
+
+    for options, expected in [
+        (f"--each-file {url} -- cat {{file}}", "remote\n"),
+        (f"{sheet} --input {{new}}:new -- cat {{old}} {{new}}", "local\nremote\n"),
+        (f"--each-file {url} --input {{file}}:new -- cat in/x {{file}}", "local\nremote\n"),
+        (f"--each-file {url} --input {{file}}:in/y --input in -- cat in/y", "remote\n"),
+    ]:
+        ann.ok(f"zg run {options}", expected)
+
+
+class Redirector(Handler):
+    """Sends `/latest` on to `server.latest`. All files have one ETag."""
+
+    def do_GET(self):
+        is_redirect = self.path == "/latest"
+        content = b"" if is_redirect else self.path[:3].encode()
+        self.server.downloads[self.path[:3]] += bool(self.headers["If-Match"])
+
+        self.send_response(302 if is_redirect else 200)
+        self.send_header(*("Location", self.server.latest) if is_redirect else ("ETag", '"same"'))
+        self.send_header("Content-Length", str(len(content)))
+        self.end_headers()
+        self.wfile.write(content)
+
+
+def test_the_target_of_a_redirect_is_part_of_the_version(ann, origin):
+    origin.RequestHandlerClass = Redirector
+    line = f"zg run --input {origin.url}/latest -- cat latest"
+
+    for origin.latest in ["v1", "/v2?signature=a", f"{origin.url}/v2?signature=b"]:
+        ann.ok(line, "/v1" if origin.latest == "v1" else "/v2")
+    assert origin.downloads["/v2"] == 1
+
+    origin.latest = "latest"
+    ann.fails(line, "too many redirects")
+
+
 def test_a_download_resumes_at_its_last_byte_and_may_come_in_chunks(ann, origin):
     content = origin.files["/f"] = os.urandom(1 << 20)
     starts = []

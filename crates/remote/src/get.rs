@@ -11,6 +11,7 @@ use tokio_stream::StreamExt;
 use wire::job::UNVERSIONED;
 
 use crate::error::{TransferError, answer, patiently};
+use crate::http::tag_of;
 use crate::store::{Location, ObjectFacts, RemoteStore};
 
 pub(crate) struct WantedObject {
@@ -127,8 +128,10 @@ impl WantedObject {
     }
 
     fn check(&self, found: &ObjectFacts) -> Result<(), TransferError> {
-        // A listing and a response may differ in their quotes.
-        let bare = |facts: &ObjectFacts| Some(facts.version.as_ref()?.trim_matches('"').to_owned());
+        // A listing and a response may differ in their quotes, and may come from different mirrors.
+        let bare = |facts: &ObjectFacts| {
+            Some(tag_of(facts.version.as_ref()?).trim_matches('"').to_owned())
+        };
         let has_version = self.facts.version.is_none() || bare(found) == bare(&self.facts);
         let has_size = found
             .size

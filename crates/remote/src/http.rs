@@ -23,6 +23,12 @@ const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
 /// What a browser escapes in a URL that was typed.
 const TYPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
 
+const REDIRECTS_MAX: usize = 10;
+
+/// In a version, what comes between the ETag and the hash of the path that a redirect leads to. An
+/// ETag tells only the versions of one resource apart. Queries often have signatures that change.
+const REDIRECT_MARK: &str = " at ";
+
 pub(crate) struct Http(HttpClient);
 
 #[derive(Deserialize)]
@@ -49,23 +55,57 @@ impl Http {
         Ok(Self(client.map_err(|error| unusable(url, error))?))
     }
 
-    /// Requests a file from `offset` on. The server may send all of it.
+    /// A client for web servers. It leaves redirects to `get`, which has to know where they lead.
+    pub(crate) fn for_web(url: &str) -> Result<Self, TransferError> {
+        let builder = reqwest::Client::builder()
+            .user_agent("ziggurat")
+            .redirect(reqwest::redirect::Policy::none())
+            .http1_only();
+        let builder = builder.no_gzip().no_brotli().no_zstd().no_deflate();
+
+        let client = builder.build().map_err(|error| unusable(url, error))?;
+        Ok(Self(HttpClient::new(client)))
+    }
+
+    /// Requests a file from `offset` on. The server may send all of it. Also returns the path to
+    /// which redirects have led, if there were any.
     pub(crate) async fn get(
         &self,
         url: &str,
         version: Option<&str>,
         offset: u64,
-    ) -> Result<HttpResponse, TransferError> {
-        let mut request = request_for(url, &utf8_percent_encode(url, TYPED).to_string())?;
+    ) -> Result<(HttpResponse, Option<String>), TransferError> {
         let range = (offset > 0).then(|| format!("bytes={offset}-"));
+        let headers = [
+            ("if-match", version.map(tag_of)),
+            ("range", range.as_deref()),
+        ];
 
-        for (name, value) in [("if-match", version), ("range", range.as_deref())] {
-            if let Some(value) = value {
-                let value = value.parse().map_err(|error| unusable(url, error))?;
-                request.headers_mut().insert(name, value);
+        let mut target = utf8_percent_encode(url, TYPED).to_string();
+        let mut path = None;
+        for _ in 0..=REDIRECTS_MAX {
+            let mut request = request_for(url, &target)?;
+            for (name, value) in headers {
+                if let Some(value) = value {
+                    let value = value.parse().map_err(|error| unusable(url, error))?;
+                    request.headers_mut().insert(name, value);
+                }
             }
+
+            let response = self.send(url, request).await?;
+            if !response.status().is_redirection() {
+                return Ok((response, path));
+            }
+
+            let location = response.headers().get("location");
+            let location = location.ok_or_else(|| unusable(url, response.status()))?;
+            let next = reqwest::Url::parse(&target)
+                .and_then(|it| it.join(&String::from_utf8_lossy(location.as_bytes())))
+                .map_err(|error| unusable(url, error))?;
+            path = Some(next.path().to_owned());
+            target = next.into();
         }
-        self.send(url, request).await
+        Err(unusable(url, "it has too many redirects"))
     }
 
     /// Lists the keys of a bucket that begin with `prefix`.
@@ -144,9 +184,15 @@ impl Http {
                 "cannot reach {url}: {status}"
             ))),
             301 | 400 if url.starts_with("s3:") => Err(TransferError::denied(url, status)),
+            301..=303 | 307 | 308 => Ok(response),
             _ => Err(unusable(url, status)),
         }
     }
+}
+
+/// The ETag in a version.
+pub(crate) fn tag_of(version: &str) -> &str {
+    version.split(REDIRECT_MARK).next().unwrap_or(version)
 }
 
 fn request_for(url: &str, target: &str) -> Result<HttpRequest, TransferError> {
@@ -166,9 +212,16 @@ pub(crate) fn of_connection(error: object_store::client::HttpError) -> object_st
 pub(crate) fn facts_of(
     url: &str,
     response: &HttpResponse,
+    redirected_to: Option<&str>,
 ) -> Result<(ObjectFacts, u64), TransferError> {
     let header = |name: &str| response.headers().get(name)?.to_str().ok();
-    let version = header("etag").map(str::to_owned);
+    let mut version = header("etag")
+        .filter(|it| !it.is_empty())
+        .map(str::to_owned);
+    if let Some((version, path)) = version.as_mut().zip(redirected_to) {
+        *version += REDIRECT_MARK;
+        *version += &wire::hex(&content::hash_bytes(path.as_bytes()).0[..8]);
+    }
 
     if response.status() == 206 {
         let range = header("content-range").and_then(|it| it.strip_prefix("bytes "));

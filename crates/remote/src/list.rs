@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use content::PathPattern;
 use serde_json::{Value, json};
 use tokio::task::spawn_local;
+use wire::job::MANIFEST_NAME;
 
 use crate::error::{TransferError, patiently};
 use crate::store::{ListedKey, Location, RemoteStore, unusable};
@@ -75,6 +76,8 @@ async fn find(location: &Location) -> Result<(String, Vec<ListedKey>), TransferE
         (directory.key.clone(), directory.list(true).await?)
     };
     objects.retain(|object| object.key.starts_with(&prefix));
+    // A directory of results has no such file.
+    objects.retain(|object| object.key.rsplit('/').next() != Some(MANIFEST_NAME));
     objects.sort_by(|one, other| one.key.cmp(&other.key));
 
     for object in &objects {

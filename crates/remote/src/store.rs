@@ -153,8 +153,8 @@ impl Location {
     ) -> Result<Download, TransferError> {
         let url = self.url();
         if let RemoteStore::Web(http) = &*self.store {
-            let response = http.get(&url, version, offset).await?;
-            let (facts, offset) = http::facts_of(&url, &response)?;
+            let (response, redirected_to) = http.get(&url, version, offset).await?;
+            let (facts, offset) = http::facts_of(&url, &response, redirected_to.as_deref())?;
             let pieces = response.into_body().bytes_stream();
             let pieces = pieces.map(|piece| piece.map(Vec::from).map_err(http::of_connection));
             return Ok(Download {
@@ -235,7 +235,7 @@ fn open(
             settings,
         }),
         "hdfs" => Ok(RemoteStore::Hdfs(open_hdfs(url, host)?)),
-        "http" | "https" => Ok(RemoteStore::Web(Http::new(url, &client_options())?)),
+        "http" | "https" => Ok(RemoteStore::Web(Http::for_web(url)?)),
         _ => Err(unusable(
             url,
             "only s3://, hdfs://, https:// and http:// are supported",

@@ -4,6 +4,7 @@
 
 mod chunk_files;
 mod command_paths;
+mod overlap;
 mod plain;
 mod variables;
 mod walked_paths;
@@ -192,7 +193,7 @@ pub fn plan(
     let files = JobFiles {
         here,
         options,
-        chunks: ChunkFiles::find(request, rows, options, here)?,
+        chunks: ChunkFiles::find(request, rows, options, here, wants_view)?,
         command: CommandPaths::find(request, rows, options, here, wants_view)?,
         notes,
     };

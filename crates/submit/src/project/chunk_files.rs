@@ -6,12 +6,12 @@ use std::path::{Component, Path, PathBuf};
 use client::JobRequest;
 use client::report::Failure;
 use client::request::Text;
-use wire::bytes_text;
 use wire::job::{
     ChunkInput, ChunkValues, RowUrl, STDIN_PATH, TableRow, as_path, can_be_covered, check_path,
     is_url,
 };
 
+use super::overlap::{PlacedSource, Placing, SharedInputs, check_named_file};
 use super::{Here, LocalOptions};
 use crate::table::LocalRows;
 use crate::transfer::split_target;
@@ -42,54 +42,55 @@ impl ChunkFiles {
         rows: &LocalRows,
         options: &LocalOptions,
         here: &Here,
+        has_view: bool,
     ) -> Result<Self, Failure> {
         let inputs = inputs_of(request, rows, options)?;
+        let shared = SharedInputs::new(options, here, has_view);
 
         let mut found = Self::default();
         rows.for_each(if inputs.is_empty() { 0 } else { u64::MAX }, |values| {
-            let mut urls = Vec::new();
+            let mut placed = Vec::new();
             for input in &inputs {
-                match input.url_of(values) {
-                    Some(url) => urls.push(url),
-                    None => {
-                        let to = input.to.as_ref().map(|to| values.argument(to));
-                        found.add(as_path(&values.argument(&input.path)), to.as_deref(), here)?;
-                    }
+                let Some(url) = input.url_of(values) else {
+                    let path = values.argument(&input.path);
+                    let to = input.to.as_ref().map(|to| values.argument(to));
+                    found.add(as_path(&path), to.as_deref(), here)?;
+
+                    let to = to.as_deref().map(as_path);
+                    placed.push(PlacedSource::of_file(as_path(&path), to, here));
+                    continue;
+                };
+
+                found.add_url(&url)?;
+                if has_view && url.column.is_some() && input.to.is_none() {
+                    check_named_file(request, values, &url, here)?;
                 }
+                placed.push(PlacedSource {
+                    to: here.absolute(as_path(&url.to)),
+                    placing: input
+                        .to
+                        .as_ref()
+                        .map_or(Placing::Derived, |_| Placing::Typed),
+                    source: url.url,
+                });
             }
-            found.add_urls(urls)
+            shared.check(&placed, here)
         })?;
         Ok(Self { inputs, ..found })
     }
 
-    /// Adds the URLs of one chunk.
-    fn add_urls(&mut self, urls: Vec<RowUrl>) -> Result<(), Failure> {
-        for RowUrl { url, to, column } in &urls {
-            if column.is_none() && url.starts_with("http") && url.contains('#') {
-                let message = format!("the server would not get the end of {url}");
-                return Err(Failure::usage(message).hint("Write # as %23"));
-            }
-
-            let is_in_the_way =
-                |it: &&RowUrl| it.url != *url && as_path(to).starts_with(as_path(&it.to));
-            if let Some(other) = urls.iter().find(is_in_the_way) {
-                let message = format!(
-                    "{} and {url} would both be at {}",
-                    other.url,
-                    bytes_text(&other.to)
-                );
-                return Err(
-                    Failure::usage(message).hint("Give each a path, as in --input '{r1}:one.fq'")
-                );
-            }
-
-            if to != STDIN_PATH {
-                check_path(to)
-                    .map_err(|error| Failure::usage(format!("{url} cannot be a file: {error}")))?;
-                self.targets.insert(as_path(to).to_owned());
-            }
-            *self.urls.entry(url.clone()).or_default() |= to == STDIN_PATH;
+    fn add_url(&mut self, RowUrl { url, to, column }: &RowUrl) -> Result<(), Failure> {
+        if column.is_none() && url.starts_with("http") && url.contains('#') {
+            let message = format!("the server would not get the end of {url}");
+            return Err(Failure::usage(message).hint("Write # as %23"));
         }
+
+        if to != STDIN_PATH {
+            check_path(to)
+                .map_err(|error| Failure::usage(format!("{url} cannot be a file: {error}")))?;
+            self.targets.insert(as_path(to).to_owned());
+        }
+        *self.urls.entry(url.clone()).or_default() |= to == STDIN_PATH;
         Ok(())
     }
 
@@ -153,7 +154,12 @@ fn inputs_of(
             path: format!("{{{column}}}").into(),
             to: None,
         };
-        if !inputs.contains(&input) {
+
+        // An object that was given a path is only there.
+        let has_path =
+            |it: &ChunkInput| it.path == input.path && it.to.as_deref() != Some(STDIN_PATH);
+        let is_placed = rows.url_columns.contains(column) && inputs.iter().any(has_path);
+        if !is_placed && !inputs.contains(&input) {
             inputs.push(input);
         }
     }

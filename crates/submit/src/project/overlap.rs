@@ -1,0 +1,140 @@
+//! Refuses a chunk whose inputs would hide each other, so that its program would read one in the
+//! place of another.
+//!
+//! An input may replace a file of the folder, and a path that the user has typed may lie inside
+//! another input. Both are on purpose.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use client::JobRequest;
+use client::report::Failure;
+use wire::job::{ChunkValues, RowUrl, as_path, is_url, without_dots};
+
+use super::{Here, LocalOptions};
+
+/// What separates the paths in an argument, such as a script.
+const SEPARATORS: &[u8] = b" \t\n\"'`=,;|&<>()";
+
+/// How an input has got its path.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Placing {
+    /// A local file is where it is here.
+    Own,
+    /// The user has typed it, as in `SRC:DST`.
+    Typed,
+    /// It comes from the name of its source.
+    Derived,
+}
+
+pub(super) struct PlacedSource {
+    /// A URL, or an absolute path.
+    pub source: String,
+    /// Absolute, as if the working directory were the current one.
+    pub to: PathBuf,
+    pub placing: Placing,
+}
+
+/// The inputs that all chunks share, by their paths.
+pub(super) struct SharedInputs(BTreeMap<PathBuf, PlacedSource>);
+
+impl PlacedSource {
+    /// A local file that chunks find at `to`, or else at its own path.
+    pub(super) fn of_file(path: &Path, to: Option<&Path>, here: &Here) -> Self {
+        let source = here.absolute(path);
+        Self {
+            source: source.display().to_string(),
+            to: to.map_or(source, |to| here.absolute(to)),
+            placing: to.map_or(Placing::Own, |_| Placing::Typed),
+        }
+    }
+
+    /// True if this input lies at or below the path of `upper`, and one would hide the other.
+    fn collides_with(&self, upper: &Self) -> bool {
+        let are_own = self.placing == Placing::Own && upper.placing == Placing::Own;
+        if are_own || self.source == upper.source || !self.to.starts_with(&upper.to) {
+            return false;
+        }
+
+        match (self.placing, upper.placing) {
+            _ if self.to == upper.to || is_url(upper.source.as_bytes()) => true,
+            (Placing::Typed, _) => false,
+            (Placing::Own | Placing::Derived, Placing::Own) => self.to.exists(),
+            (Placing::Own | Placing::Derived, Placing::Typed | Placing::Derived) => true,
+        }
+    }
+}
+
+impl SharedInputs {
+    pub(super) fn new(options: &LocalOptions, here: &Here, has_view: bool) -> Self {
+        let stored = options.stored.iter().map(|to| PlacedSource {
+            source: "an input of all chunks".into(),
+            to: here.absolute(to),
+            placing: Placing::Derived,
+        });
+
+        let local = options.inputs.iter().map(|input| {
+            let own = PlacedSource::of_file(&input.path, None, here);
+            let stays = own.to == here.path || has_view && own.to.starts_with(&here.path);
+            if input.is_unplaced && stays {
+                own
+            } else {
+                PlacedSource::of_file(&input.path, Some(&input.to), here)
+            }
+        });
+
+        // A stored folder is no input of its own.
+        let all = stored.filter(|it| it.to != here.path).chain(local);
+        Self(all.map(|input| (input.to.clone(), input)).collect())
+    }
+
+    /// Checks the inputs of one chunk against each other, and against these.
+    pub(super) fn check(&self, of_chunk: &[PlacedSource], here: &Here) -> Result<(), Failure> {
+        for input in of_chunk {
+            let above = input.to.ancestors().filter_map(|path| self.0.get(path));
+            let after = self.0.range(input.to.clone()..).map(|(_, other)| other);
+            let below = after.take_while(|other| other.to.starts_with(&input.to));
+
+            let mut others = of_chunk.iter().chain(above).chain(below);
+            let found = others.find(|it| input.collides_with(it) || it.collides_with(input));
+            if let Some(other) = found {
+                let to = (&input.to).min(&other.to);
+                let to = to.strip_prefix(&here.path).unwrap_or(to);
+                return Err(collision(&input.source, &other.source, to));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Fails if a cell's object hides a local file that the command or another cell names.
+pub(super) fn check_named_file(
+    request: &JobRequest,
+    values: &ChunkValues<'_>,
+    url: &RowUrl,
+    here: &Here,
+) -> Result<(), Failure> {
+    let hidden = here.absolute(as_path(&url.to));
+    if !hidden.exists() {
+        return Ok(());
+    }
+
+    let arguments = request.command.iter().chain(&request.shell);
+    let mut texts = Vec::from_iter(arguments.map(|word| values.argument(&word.0)));
+    texts.extend(values.row.0.iter().map(|(_, cell)| cell.clone()));
+
+    for text in &texts {
+        let words = text.split(|byte| SEPARATORS.contains(byte));
+        let mut paths = words.chain([&text[..]]).map(as_path);
+        if paths.any(|path| without_dots(&here.path.join(path)) == hidden) {
+            let local = hidden.display().to_string();
+            return Err(collision(&url.url, &local, as_path(&url.to)));
+        }
+    }
+    Ok(())
+}
+
+fn collision(one: &str, other: &str, to: &Path) -> Failure {
+    let message = format!("{one} and {other} would both be at {}", to.display());
+    Failure::usage(message).hint("Give one of them another path, as in --input '{file}:other.csv'")
+}
