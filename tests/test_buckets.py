@@ -1,7 +1,4 @@
-"""From bucket to bucket, on a real server of S3, as a user who has only `~/.aws`.
-
-rclone writes and reads the objects, and DuckDB reads the results.
-"""
+"""From bucket to bucket, on a real server of S3, as a user who has only `~/.aws`."""
 
 import hashlib
 import json
@@ -10,11 +7,10 @@ import os
 import pytest
 
 from lab import Cluster, until
-from lab.software import REPOSITORY, conda_environment, copy_tree
+from lab.store import KEY, SECRET, Store
 
 pytestmark = pytest.mark.public
 
-KEY, SECRET = "key-of-ann", "secret-of-ann"
 ROOM_MIB = 100
 RANDOM = "cat /proc/sys/kernel/random/uuid"
 
@@ -24,60 +20,6 @@ echo '{"os": "linux", "config": {"Env": ["PATH=/bin"]},
        "rootfs": {"diff_ids": ["sha256:'$(sha256sum layer.tar | cut -c -64)'"]}}' > config.json
 echo '[{"Config": "config.json", "Layers": ["layer.tar"]}]' > manifest.json
 tar -cf ../tools.tar config.json layer.tar manifest.json"""
-
-
-class Store:
-    """SeaweedFS on a machine of its own, with the bucket `lab`."""
-
-    def __init__(self, cluster):
-        packages = ["seaweedfs", "rclone", "duckdb-cli"]
-        self.software = conda_environment(REPOSITORY / "target/deploy-cache/buckets", *packages)
-        machine = cluster.add_machine("s3")
-        self.endpoint = f"http://{machine.address}:8333"
-
-        remote = {"TYPE": "s3", "PROVIDER": "SeaweedFS", "ENDPOINT": self.endpoint}
-        remote |= {"ACCESS_KEY_ID": KEY, "SECRET_ACCESS_KEY": SECRET}
-        variables = {f"RCLONE_CONFIG_S3_{name}": value for name, value in remote.items()}
-        copy_tree(self.software, machine.folder / "software")
-        self.shell = machine.shell("s3", **variables)
-        self.shell.variables["PATH"] = f"{machine.folder}/software/bin:/usr/bin:/bin"
-
-        credentials = [{"accessKey": KEY, "secretKey": SECRET}]
-        user = {"name": "ann", "credentials": credentials, "actions": ["Admin"]}
-        (self.shell.home / "users.json").write_text(json.dumps({"identities": [user]}))
-        self.shell.start(
-            "weed",
-            f"weed server -dir=$HOME -ip={machine.address} -volume.max=100 "
-            "-master.volumeSizeLimitMB=100 -s3 -s3.config=$HOME/users.json",
-        )
-        probe = "rclone -q --low-level-retries 1 mkdir s3:lab && echo | rclone -q rcat s3:lab/x"
-        until("S3 answers", lambda: self.shell.run(probe).code == 0)
-
-    def write(self, objects):
-        self.shell.ok("rm -rf ~/new")
-        for key, content in objects.items():
-            path = self.shell.home / "new" / key
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_bytes(content if isinstance(content, bytes) else content.encode())
-        self.shell.ok(
-            "rclone -q copy --checksum --s3-encoding None --local-encoding None ~/new s3:lab"
-        )
-
-    def read(self, prefix):
-        """Copies the objects below a prefix to `~/read`, and returns their contents by path."""
-        self.shell.ok(f"rm -rf ~/read; mkdir ~/read; rclone -q copy s3:lab/{prefix} ~/read")
-        top = self.shell.home / "read"
-        files = [path for path in top.rglob("*") if path.is_file()]
-        return {str(path.relative_to(top)): path.read_bytes() for path in files}
-
-    def times(self, prefix):
-        listed = self.shell.ok(
-            f"rclone lsjson -R --files-only --use-server-modtime s3:lab/{prefix}"
-        )
-        return {it["Path"]: it["ModTime"] for it in json.loads(listed)}
-
-    def query(self, sql):
-        return self.shell.ok(f'cd ~/read; duckdb -noheader -csv -c "{sql}"')
 
 
 @pytest.fixture(scope="module", params=["root", "rootless"])
@@ -190,6 +132,8 @@ def test_results_go_to_a_url_from_a_get_and_from_a_graph(ann, store):
         "_zg_manifest",
         *(f"n{n}/{name}/a" for n in [1, 2] for name in ["d", "link"]),
     ]
+    ann.ok("zg run --input s3://lab/by -- ls by", "n1\nn2\n")
+    ann.ok("zg run --input s3://lab/by/_zg_manifest -- grep -c path _zg_manifest", "4\n")
     ann.ok("zg run --get s3://lab/above --shell 'echo 1 > ../up'")
     assert store.read("above")[f".zg/root{ann.home}/up"] == b"1\n"
 

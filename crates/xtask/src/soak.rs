@@ -26,7 +26,7 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "upgrade",
-        summary: "the nemesis, with upgrades from the last release and back",
+        summary: "the nemesis and waiting jobs, with upgrades from the last release",
         run: upgrade,
     },
     Part {
@@ -145,7 +145,12 @@ fn nemesis(arguments: &[&str]) -> Result {
 
 fn upgrade(arguments: &[&str]) -> Result {
     let commit = release::newest_commit()?;
-    nemesis(&[&["--from", &commit], arguments].concat())
+    nemesis(&[&["--from", &commit], arguments].concat())?;
+
+    setup::for_clusters()?;
+    let python = setup::pytest()?;
+    test::build()?;
+    execute(pytest(&python)?.args(["-m", "upgrade"]))
 }
 
 fn fuzz(arguments: &[&str]) -> Result {

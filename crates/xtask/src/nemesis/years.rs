@@ -15,7 +15,7 @@ const COMPARED_JOBS: usize = 20;
 pub(super) struct Builds(pub(super) [PathBuf; 2]);
 
 impl Builds {
-    /// Builds the `zg` of a commit, without the gateway. The cluster begins with it.
+    /// Builds the `zg` of a commit. The cluster begins with it.
     pub(super) fn prepare(commit: &str, programs: &Path) -> Result<Builds> {
         let folder = target()?.join("earlier");
         let (old, new) = (folder.join("target/debug/zg"), folder.join("new"));
@@ -26,8 +26,7 @@ impl Builds {
             rm -rf "$1/source" "$1/commit"; mkdir "$1/source"
             git archive "$commit" | tar -xm -C "$1/source"; echo "$commit" >"$1/commit""#;
         shell(extract, &[&text(&folder), commit, &text(programs)])?;
-        let mut build =
-            cargo("build --locked --package zg --no-default-features --target-dir ../target");
+        let mut build = cargo("build --locked --package zg --target-dir ../target");
         execute(build.current_dir(folder.join("source")))?;
         if build_of(&old)? == build_of(&new)? {
             println!("The masters have not changed since {commit}, so this build gets a suffix.");
