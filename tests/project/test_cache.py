@@ -305,6 +305,53 @@ def test_the_number_counts_wherever_a_program_that_reads_it_comes_from(ann, clus
         ann.ok(f"zg run -k --cache --param x={values} {options}", expected)
 
 
+PACK = """set -e; mkdir ../code; cd ../code
+yes 'import os; number = os.environ["ZG_CHUNK"]' | head -n 99 > __main__.py
+echo 'print(number)' >> __main__.py
+python3 -m zipapp --compress --python /usr/bin/python3 . -o "$OLDPWD/app.pyz"
+tar -czf "$OLDPWD/code.tar.gz" .; tar -cJf "$OLDPWD/code.tar.xz" .
+cd -; ! grep -q ZG_CHUNK app.pyz code.tar.*"""
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "-- ./app.pyz",
+        "--no-input --input app.pyz -- python3 app.pyz",
+        "--shell 'tar -xOf code.tar.gz | python3'",
+        "--shell 'tar -xOf code.tar.xz | python3'",
+        "--input job:packer -- python3 packer/made.pyz",
+        "-- python3 .venv/share/app.pyz",
+    ],
+)
+def test_the_number_counts_if_the_program_that_reads_it_is_compressed(ann, options):
+    ann.ok(PACK)
+    ann.ok("zg run --name packer -- cp app.pyz made.pyz")
+    if ".venv" in options:
+        ann.ok("python3 -m venv --without-pip .venv && mkdir .venv/share && mv app.pyz .venv/share")
+        ann.activate(".venv")
+
+    for values, expected in [("b", "1\n"), ("a,b", "1\n2\n")]:
+        ann.ok(f"zg run -k --cache --param x={values} {options}", expected)
+
+
+def test_resuming_refuses_moved_rows_if_a_compressed_program_reads_the_number(ann):
+    ann.ok(PACK)
+    ann.ok("zg run --param x=b -- ./app.pyz")
+
+    ann.fails("zg run --resume --param x=a,b -- ./app.pyz", "other numbers now")
+
+
+def test_compressed_files_without_the_word_let_rows_move(ann):
+    ann.write({"code/__main__.py": "import uuid; print(uuid.uuid4())"})
+    ann.ok("python3 -m zipapp --compress code && seq 99999 | gzip > numbers.gz")
+
+    runs = Runs(ann)
+    script = "gzip -t numbers.gz && python3 code.pyz"
+    for values in ["b", "a,b"]:
+        runs.expect(1, f"zg run --cache --param x={values} --shell '{script}'")
+
+
 def test_a_path_of_the_worker_counts_however_it_is_named(ann, cluster):
     for content in ["1", "22"]:
         for machine in cluster.workers:
@@ -316,8 +363,19 @@ def test_a_path_of_the_worker_counts_however_it_is_named(ann, cluster):
             "--shell 'seq 30 | grep -x -f/var/lib/lab/c'",
             "--env REF=/var/lib/lab/c --shell 'cat $(printenv REF)'",
             "--env REF=/var/lib/lab --shell 'cat ${REF}/c'",
+            "-- bash -c 'cat /var/lib/lab/a{\\ b,\\ b} | uniq'",
         ]:
             ann.ok(f"zg run --cache {options}", f"{content}\n")
+
+
+def test_a_link_on_the_worker_counts_by_its_target(ann, cluster):
+    for version in ["1", "2"]:
+        for machine in cluster.workers:
+            machine.root.ok(
+                f"mkdir -p /var/lib/lab; cd /var/lib/lab; echo {version} > v{version}; "
+                f"touch -d @0 v{version}; ln -sfn v{version} current"
+            )
+        ann.ok("zg run --cache -- cat /var/lib/lab/current", f"{version}\n")
 
 
 def test_numbers_are_in_the_key_of_a_row_only_if_they_are_used(ann):

@@ -216,6 +216,7 @@ def test_the_cures_for_the_rest_of_the_home_work(cluster, ann):
         cluster.workers[0].root.ok(f"mkdir -p {ann.home}/data; echo 2 > {ann.home}/data/a")
         cluster.operator.ok(f"zg user set-unix-user ann ann:{ann.user_id}")
         ann.ok("zg allow --shared ~/data")
+        ann.fails("zg run --cache -- sh use.sh", f"zg allow --remove {ann.home}/data")
         ann.ok("zg run --node worker1 -- sh use.sh", "2\n")
     else:
         ann.fails("zg run -- sh use.sh", f"--input {ann.home}/data")

@@ -205,6 +205,55 @@ def test_a_resumed_job_names_the_inputs_that_have_changed(ann):
     assert ann.notes(f"zg run --resume {command}", "were made before in/a changed") == "1\n2\n"
 
 
+@pytest.mark.parametrize(
+    ("before", "now", "changed"),
+    [
+        ("--stdin i", "--stdin i", "standard input"),
+        ("--input i", "--input i", "i"),
+        ("--input d", "--input d", "d/i"),
+        ("--no-input --input d", "--no-input --input d", "d/i"),
+        ("--input i:x", "--input same/i:x", None),
+        ("--input same/i:x", "--input i:x", "x"),
+        ("--input same", "--input same", None),
+        ("--no-input --input same", "--no-input --input same", None),
+        ("--env 'V=1{a}'", "--env 'V=2{a}'", "$V"),
+        ("--output p", "--output q", "--output"),
+    ],
+)
+def test_a_resumed_job_warns_of_changes_that_concern_all_chunks(ann, before, now, changed):
+    ann.write({"i": "1", "d/i": "1", "same/i": "1"})
+    ann.ok(f"zg run --param a=x {before} -- touch p q")
+    ann.write({"i": "2", "d/i": "2", "same/i": "1"})
+
+    ended = ann.run(f"zg run --resume --param a=x {now} -- touch p q")
+    assert ended.code == 0, ended
+    assert (f"before {changed} changed" if changed else "1 of 1") in ended.error
+    assert ("warning" in ended.error) == bool(changed), ended
+
+
+def test_a_resumed_job_keeps_no_result_that_depends_on_the_size_of_the_array(ann):
+    ann.write({"share.sh": "seq 6 | split -n r/$ZG_CHUNK/$ZG_CHUNK_COUNT"})
+    for before, now in [("--array 1-2", "--array 1-3"), ("--param a=x,y", "--param a=x,y,z")]:
+        ann.ok(f"zg run {before} -- sh share.sh && zg run --resume {before} -- sh share.sh")
+        ann.fails(f"zg run --resume {now} -- sh share.sh", "had 2 chunks", "$ZG_CHUNK_COUNT")
+
+
+@pytest.mark.parametrize("options", ["-I @ -- echo {a} @", "--chunk-env 'S=%{CHUNK}' -- true"])
+def test_a_resumed_job_refuses_moved_rows_if_an_option_uses_their_numbers(ann, options):
+    ann.ok(f"zg run --param a=y {options}")
+    ann.fails(f"zg run --resume --param a=x,y {options}", "other numbers")
+
+
+@pytest.mark.parametrize("directory", ["new", "mine", "."])
+def test_a_get_names_what_an_earlier_array_has_left(ann, directory):
+    ann.ok("mkdir mine; touch mine/notes; zg run --get unrelated -- touch r")
+    line = f"zg run --get {directory} --array"
+    assert "warning" not in ann.run(f"{line} 1-2 -- touch r").error
+
+    ann.notes(f"{line} 1-2,10 -- touch r", "no results of job", ": 1/r, 2/r\n")
+    ann.notes(f"{line} 1-2 -- true", "no results of job", "01/r")
+
+
 def test_a_resumed_job_finds_its_rows_by_their_values(ann):
     script = "--shell 'test -e fixed -o {s} != 2 && echo {k}{s} $(cat fixed 2> /dev/null)'"
     ann.fails(f"zg run --param k=a,b --param s=1-3 {script}", "failed")

@@ -21,26 +21,7 @@ pub const BYTECODE_DIRECTORY: &str = "__pycache__";
 pub const NUMBER_WORD: &str = "ZG_CHUNK";
 pub const COUNT_WORD: &str = "ZG_CHUNK_COUNT";
 
-/// Bytes that are searched of a file that is probably data, or one of many.
-pub const SEARCHED_HEAD_SIZE: u64 = 1 << 20;
-
-const SCRIPT_EXTENSIONS: &str = "sh bash py r jl pl pm rb lua js mjs cjs ts m awk tcl php";
-
 const LENGTH_SIZE: u64 = 4;
-
-/// True for a script or an executable that may read these words. Ours only set them.
-pub fn is_program(path: &[u8], is_executable: bool) -> bool {
-    let path = String::from_utf8_lossy(path);
-    let name = path.rsplit('/').next().unwrap_or_default();
-    if name == "zg" || path.contains("-packages/ziggurat/") {
-        return false;
-    }
-
-    let extension = name.rsplit_once('.').map_or("", |(_, it)| it);
-    let mut of_scripts = SCRIPT_EXTENSIONS.split(' ');
-    let is_library = extension == "so" || name.contains(".so.");
-    of_scripts.any(|it| extension.eq_ignore_ascii_case(it)) || is_executable && !is_library
-}
 
 /// How a run has used a path.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Enumeration)]

@@ -10,6 +10,7 @@ mod compression;
 mod download;
 mod hash;
 mod holder;
+mod mentions;
 mod outline;
 mod pattern;
 mod put;
@@ -27,6 +28,7 @@ pub use compression::decompress;
 pub use download::{Download, RangeCheck, StoredRange, take_payload};
 pub use hash::{Expected, Hasher, hash_bytes, hash_file};
 pub use holder::{Holder, HolderAddress, Holders, LocalIdentity};
+pub use mentions::{SEARCHED_DATA_SIZE, SEARCHED_HEAD_SIZE, SearchedFile};
 pub use outline::{Outline, OutlineError, OutlineHasher, blocks, outline_file, outline_size};
 pub use pattern::{PathPattern, PatternError};
 pub use put::{

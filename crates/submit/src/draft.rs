@@ -20,7 +20,7 @@ use client::{
 };
 use content::Source;
 use wire::job::{CHUNK_FILES_PATH, ObjectList, as_path, is_url, split_template};
-use wire::reads::{COUNT_WORD, NUMBER_WORD};
+use wire::reads::{Access, COUNT_WORD, NUMBER_WORD};
 use wire::view::{LAYERS_PATH, SOFTWARE_LAYER_PATH};
 use wire::{FileAddress, limit};
 
@@ -91,8 +91,8 @@ pub struct DraftBuilder<'a> {
     tables: Vec<(Source, Staged)>,
     /// The content of this process's standard input, if a job needs it.
     stdin: Option<(Source, Staged)>,
-    /// Set if the only job resumes another: true if its files mention `$ZG_CHUNK`.
-    resumed_uses_numbers: Option<bool>,
+    /// Set if the only job resumes another.
+    resuming: Option<resume::Resuming>,
     /// See `ProjectPlan::left`.
     left: Option<String>,
     /// The jobs that import URLs.
@@ -150,23 +150,27 @@ fn has_folder(request: &JobRequest) -> bool {
         .any(|source| source.path.is_empty() || source.path.starts_with(LAYERS_PATH))
 }
 
-/// True if the command or an input that all chunks share has this word. Of the view, the programs
+/// True if the command or an input that all chunks share has this variable. Of the view, the programs
 /// count in those layers whose paths begin with `layers`.
 fn mentions(
     request: &JobRequest,
     plan: &mut ProjectPlan,
-    word: &str,
+    variable: Access,
     layers: Option<&[u8]>,
 ) -> bool {
-    let word = Text::from(word);
+    let word = Text::from(if variable == Access::ChunkCount {
+        COUNT_WORD
+    } else {
+        NUMBER_WORD
+    });
     let mut words = request.command.iter().chain(&request.shell);
     let has_own_program = request.program.is_some() || request.program_file.is_some();
 
     let has_word = |tree: &mut PlannedTree| {
         if tree.path.starts_with(LAYERS_PATH) {
-            layers.is_some_and(|it| tree.path.starts_with(it)) && tree.set.mentions(&word.0, false)
+            layers.is_some_and(|it| tree.path.starts_with(it)) && tree.set.mentions(variable, false)
         } else {
-            tree.path != CHUNK_FILES_PATH && tree.set.mentions(&word.0, true)
+            tree.path != CHUNK_FILES_PATH && tree.set.mentions(variable, true)
         }
     };
     has_own_program
@@ -219,7 +223,7 @@ impl<'a> DraftBuilder<'a> {
             trees: Vec::new(),
             tables: Vec::new(),
             stdin: None,
-            resumed_uses_numbers: None,
+            resuming: None,
             left: None,
             imports: Vec::new(),
             objects: ObjectList::default(),
@@ -271,12 +275,23 @@ impl<'a> DraftBuilder<'a> {
 
             // Workers search the rest of the view. Environments would take them too long to fetch.
             let layers = Some(SOFTWARE_LAYER_PATH).filter(|_| !rows.table.table.is_empty());
-            request.ignores_chunk_numbers = !mentions(&request, &mut plan, NUMBER_WORD, layers);
+            request.ignores_chunk_numbers =
+                !mentions(&request, &mut plan, Access::ChunkNumber, layers);
             request.ignores_chunk_count =
-                sees_software && !mentions(&request, &mut plan, COUNT_WORD, None);
+                sees_software && !mentions(&request, &mut plan, Access::ChunkCount, None);
         }
-        if let Some(uses_numbers) = &mut self.resumed_uses_numbers {
-            *uses_numbers = mentions(&request, &mut plan, NUMBER_WORD, Some(LAYERS_PATH));
+        if let Some(resuming) = &mut self.resuming {
+            for variable in [Access::ChunkNumber, Access::ChunkCount] {
+                if mentions(&request, &mut plan, variable, Some(LAYERS_PATH)) {
+                    resuming.mentioned.push(variable);
+                }
+            }
+            for input in &options.inputs {
+                let own = input.path.canonicalize().ok().filter(|_| input.is_unplaced);
+                resuming
+                    .named
+                    .push(own.unwrap_or_else(|| here.path.join(&input.to)));
+            }
         }
         self.add_objects(&mut request, &plan.urls)?;
         self.add_plan(&mut request, plan)?;
@@ -318,10 +333,30 @@ impl<'a> DraftBuilder<'a> {
 
     /// Adds the only job, which takes over the results of the one that `word` selects.
     pub fn add_resumed(&mut self, request: JobRequest, word: &str) -> Result<(), Failure> {
-        self.resumed_uses_numbers = Some(false);
+        self.resuming = Some(resume::Resuming::default());
         self.add(request)?;
 
         let PreparedJobs { graph, tables, .. } = &mut self.prepared;
+        let mentioned = self.resuming.as_ref().map_or(&[][..], |it| &it.mentioned);
+        let resumed = resume::resumption(
+            self.connection,
+            self.notes,
+            word,
+            &graph.jobs[0],
+            &tables[0],
+            mentioned,
+        )?;
+        graph.resumed.push(resumed);
+        Ok(())
+    }
+
+    /// Compares the only job, whose files are stored, with the one that it resumes.
+    fn warn_of_changes(&mut self) -> Result<(), Failure> {
+        let Some(resuming) = &self.resuming else {
+            return Ok(());
+        };
+
+        let PreparedJobs { graph, tables, .. } = &self.prepared;
         let draft = &graph.jobs[0];
         let files = SentFiles::new(&draft.spec, tables[0].clone(), |position| {
             let mut trees = self.trees.iter().map(|read| &read.tree);
@@ -331,20 +366,19 @@ impl<'a> DraftBuilder<'a> {
 
         let new = resume::NewJob {
             draft,
-            table: &tables[0],
             files: &files,
             objects: &self.objects,
             imports: &self.imports,
-            mentions_numbers: self.resumed_uses_numbers == Some(true),
+            named: &resuming.named,
         };
-        let resumed = resume::resumption(self.connection, self.notes, word, &new)?;
-        graph.resumed.push(resumed);
-        Ok(())
+        resume::warn_of_changes(self.connection, self.notes, &graph.resumed[0], &new)
     }
 
     /// Stores the files of the jobs, submits their imports, and returns the jobs.
     pub fn finish(mut self) -> Result<PreparedJobs, Failure> {
         self.upload()?;
+        self.warn_of_changes()?;
+
         for Import { draft, summary, .. } in &self.imports {
             let submitted = self.connection.submit(draft)?;
             self.notes

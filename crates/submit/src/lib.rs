@@ -4,13 +4,14 @@
 //! It prints nothing. Notes go to the caller, through [`client::report::Notes`].
 
 pub mod command;
+pub mod difference;
 pub mod draft;
 pub mod graph_file;
 pub mod local;
 mod pattern;
 pub mod project;
 mod results;
-pub mod resume;
+mod resume;
 pub mod script;
 pub mod table;
 pub mod transfer;

@@ -2,6 +2,8 @@
 //! work.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 
 use client::escape::printable;
 use client::report::{Failure, Notes};
@@ -10,22 +12,31 @@ use client::selected::find_chunk;
 use client::{
     Connection, JobDraft, LoadedTable, NotResumable, Resumption, SentFiles, first_difference,
 };
-use wire::job::ObjectList;
+use wire::job::{FILE_COLUMN, JobSpec, LINE_COLUMN, ObjectList};
+use wire::reads::Access;
 use wire::record::JobRecord;
 use wire::{ChunkState, ErrorCode, JobId};
 
+use crate::difference::{changed_input, changed_variables};
 use crate::table;
 use crate::transfer::Import;
 
-/// The job that resumes another, before it is submitted.
+/// What is known of a job that resumes another, besides its definition.
+#[derive(Default)]
+pub struct Resuming {
+    /// Those of `$ZG_CHUNK` and `$ZG_CHUNK_COUNT` that its command or one of its programs mentions.
+    pub mentioned: Vec<Access>,
+    /// The paths in the view of the local files that `--input` names for all chunks.
+    pub named: Vec<PathBuf>,
+}
+
+/// The job that resumes another, when its files are stored.
 pub struct NewJob<'a> {
     pub draft: &'a JobDraft,
-    pub table: &'a LoadedTable,
     pub files: &'a SentFiles,
     pub objects: &'a ObjectList,
     pub imports: &'a [Import],
-    /// True if its command or one of its programs has the word `ZG_CHUNK`.
-    pub mentions_numbers: bool,
+    pub named: &'a [PathBuf],
 }
 
 /// Lets a new job take over the results of the one that `word` selects. An empty word is the newest
@@ -34,15 +45,10 @@ pub fn resumption(
     connection: &mut Connection,
     notes: &dyn Notes,
     word: &str,
-    new: &NewJob<'_>,
+    draft: &JobDraft,
+    table: &LoadedTable,
+    mentioned: &[Access],
 ) -> Result<Resumption, Failure> {
-    let NewJob {
-        draft,
-        table,
-        files,
-        objects,
-        ..
-    } = *new;
     let earlier = if word.is_empty() {
         newest(connection, draft)?
     } else {
@@ -71,13 +77,16 @@ pub fn resumption(
     })?;
     moved.retain(|before, _| finished.contains(before));
 
-    let numbers = Vec::from_iter(
-        moved
-            .iter()
-            .map(|(before, now)| (earlier.array.number(*before), draft.spec.array.number(*now))),
-    );
+    let numbers = numbers_of(&moved, &definition, draft);
     let have_moved = numbers.iter().any(|(before, now)| before != now);
-    if have_moved && (new.mentions_numbers || has_placeholder(draft)) {
+    let has_other_count = earlier.array.count() != draft.spec.array.count();
+    if has_other_count && !moved.is_empty() && mentioned.contains(&Access::ChunkCount) {
+        let count = earlier.array.count();
+        let why =
+            format!("it had {count} chunks, and the command or a script uses $ZG_CHUNK_COUNT");
+        return Err(refused(why).hint("Keep the number of chunks, or run all of them again"));
+    }
+    if have_moved && (mentioned.contains(&Access::ChunkNumber) || has_placeholder(draft)) {
         let why = "its rows have other numbers now, and the command or a script uses those";
         return Err(refused(why.into()).hint("Add new rows only at the end, or use --cache"));
     }
@@ -92,26 +101,53 @@ pub fn resumption(
         "zg: resuming job {number}: {kept} of {total} chunks have finished, and keep their results"
     ));
 
-    let mut changed = changed_variables(&definition, draft);
-    changed.extend(changed_results(connection, &definition, new)?);
+    Ok(Resumption {
+        job: draft.job,
+        earlier,
+        only: None,
+        moved: Some(moved),
+    })
+}
 
-    // These are not searched for the word.
-    let inputs = &draft.spec.inputs;
-    if have_moved && (inputs.image.or(inputs.stdin).is_some() || !inputs.uses.is_empty()) {
-        changed.push("$ZG_CHUNK".into());
-    }
-    if !draft.spec.project.chunk_inputs.is_empty() {
-        let before = connection.sent_files(&definition)?;
-        changed.extend(changed_files(&before, files, &moved)?);
-        changed.extend(changed_objects(
-            &connection.object_list(&definition)?,
-            objects,
-            files,
-            &moved,
-        )?);
+/// Warns if the kept results were made with other variables, options or inputs.
+pub fn warn_of_changes(
+    connection: &mut Connection,
+    notes: &dyn Notes,
+    resumed: &Resumption,
+    new: &NewJob<'_>,
+) -> Result<(), Failure> {
+    let Some(moved) = resumed.moved.as_ref().filter(|it| !it.is_empty()) else {
+        return Ok(());
+    };
+    let earlier = connection.definition(&resumed.earlier)?;
+    let spec = &new.draft.spec;
+
+    let mut changed = changed_variables(&earlier, new.draft);
+    changed.extend(changed_results(connection, &earlier, new)?);
+    changed.extend(changed_input(connection, &earlier, new.draft)?);
+    if earlier.spec.outputs.patterns != spec.outputs.patterns {
+        changed.push("--output".into());
     }
 
-    if let Some(first) = changed.first().filter(|_| kept > 0) {
+    // These are not searched for the words.
+    if spec.inputs.image.or(spec.inputs.stdin).is_some() || !spec.inputs.uses.is_empty() {
+        let numbers = numbers_of(moved, &earlier, new.draft);
+        if numbers.iter().any(|(before, now)| before != now) {
+            changed.push("$ZG_CHUNK".into());
+        } else if earlier.spec.array.count() != spec.array.count() {
+            changed.push("$ZG_CHUNK_COUNT".into());
+        }
+    }
+
+    if !spec.project.chunk_inputs.is_empty() || !new.named.is_empty() {
+        let before = connection.sent_files(&earlier)?;
+        let objects = connection.object_list(&earlier)?;
+        changed.extend(changed_named_files(&before, new));
+        changed.extend(changed_files(&before, new.files, moved)?);
+        changed.extend(changed_objects(&objects, new.objects, new.files, moved)?);
+    }
+
+    if let Some(first) = changed.first() {
         let others = if changed.len() > 1 {
             format!(" and {} more", changed.len() - 1)
         } else {
@@ -121,33 +157,44 @@ pub fn resumption(
             "warning: the kept results were made before {first}{others} changed"
         ));
     }
-
-    Ok(Resumption {
-        job: draft.job,
-        earlier,
-        only: None,
-        moved: Some(moved),
-    })
+    Ok(())
 }
 
-pub fn changed_variables(earlier: &JobDraft, new: &JobDraft) -> Vec<String> {
-    let [before, now] = [earlier, new].map(|draft| &draft.spec.command.environment);
-    let names: BTreeSet<&Vec<u8>> = before.keys().chain(now.keys()).collect();
-    names
-        .into_iter()
-        .filter(|name| before.get(*name) != now.get(*name) && !wire::variables::is_ours(name))
-        .map(|name| format!("${}", printable(name)))
-        .collect()
+/// The earlier and the new number of each kept chunk.
+fn numbers_of(moved: &BTreeMap<u32, u32>, earlier: &JobDraft, new: &JobDraft) -> Vec<(u64, u64)> {
+    let numbers = moved.iter().map(|(before, now)| {
+        (
+            earlier.spec.array.number(*before),
+            new.spec.array.number(*now),
+        )
+    });
+    numbers.collect()
 }
 
-/// True if a variable depends on the number of a chunk.
+/// True if an argument, a variable or a path depends on the number of a chunk.
 fn has_placeholder(draft: &JobDraft) -> bool {
-    let command = &draft.spec.command;
+    let JobSpec {
+        command,
+        host,
+        table,
+        ..
+    } = &draft.spec;
+
+    // Without these columns, `-I` stands for the number.
+    let columns = table.columns();
+    let replaces_cell = columns.contains(&LINE_COLUMN) || columns.contains(&FILE_COLUMN);
+
     let mut words = command
         .arguments
         .iter()
-        .chain(command.chunk_environment.values());
-    words.any(|word| Text::from("%{CHUNK").is_in(word))
+        .chain(command.chunk_environment.values())
+        .chain(
+            [&host.cwd, &host.stdout, &host.stderr]
+                .into_iter()
+                .flatten(),
+        );
+    command.replace.is_some() && !replaces_cell
+        || words.any(|word| Text::from("%{CHUNK").is_in(word))
 }
 
 /// The definition of a job whose results are inputs. `None` if it was forgotten.
@@ -226,6 +273,16 @@ fn changed_results(
         changed.extend((!is_known).then(|| import.summary.clone()));
     }
     Ok(changed)
+}
+
+/// For each shared input in the view, the first file whose content differs now.
+fn changed_named_files(before: &SentFiles, new: &NewJob<'_>) -> Vec<String> {
+    let changed = new.named.iter().filter_map(|path| {
+        let contents = [before, new.files].map(|it| it.below(path.as_os_str().as_bytes()));
+        let path = first_difference(&contents[0], &contents[1])?;
+        Some(printable(path.strip_suffix(b"/").unwrap_or(path)))
+    });
+    changed.collect()
 }
 
 /// The inputs of kept chunks whose content differs now.

@@ -75,15 +75,18 @@ impl JobSpec {
             return Ok(());
         };
 
+        if let Some(path) = self.project.shared_paths().first() {
+            let path = crate::bytes_text(path);
+            return Err(format!(
+                "--cache cannot be used while {path} is shared: its files are not in the key. \
+                 Leave out --cache, or run: zg allow --remove {path}"
+            ));
+        }
+
         let obstacles = [
             (
                 self.host.cwd.is_some(),
                 "--cwd",
-                "the files in that directory are not in the key",
-            ),
-            (
-                !self.project.shared_paths().is_empty(),
-                "a path of zg allow --shared",
                 "the files in that directory are not in the key",
             ),
             (

@@ -52,9 +52,9 @@ impl ResultDirectoryNames {
         self.template.is_some()
     }
 
-    /// True unless the directories are numbers.
-    pub fn are_of_rows(&self) -> bool {
-        self.has_template() || self.naming != ResultNaming::Numbers
+    /// False if the job is not an array.
+    pub fn has_directories(&self) -> bool {
+        self.naming != ResultNaming::Numbers || self.array.directory(0).is_some()
     }
 
     /// The directory of the chunk with this index. `None` if the job is not an array.
@@ -84,7 +84,10 @@ impl ResultDirectoryNames {
         for index in 0..self.array.count() as u32 {
             let directory = self.directory(index)?.unwrap_or_default();
             if let Err(error) = check_path(&directory) {
-                return refused(format!("a directory of results is refused: {error}"));
+                let number = self.array.number(index);
+                return refused(format!(
+                    "chunk {number} gets no directory for its results: {error}"
+                ));
             }
             let earlier = chunks.insert(as_path(&directory).to_owned(), index);
             if let Some(earlier) = earlier {
@@ -103,7 +106,7 @@ impl ResultDirectoryNames {
 
     fn overlap(&self, one: u32, other: u32, directory: &[u8]) -> String {
         let cure = if self.has_template() {
-            "Name all columns in the path of --get, or none"
+            "Use a path for --get that differs for each row, or one without columns"
         } else {
             "Add --merge, or use a pattern that matches no file together with its directory"
         };

@@ -8,9 +8,9 @@ use std::io::{self, Read};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
+use content::{SEARCHED_HEAD_SIZE, SearchedFile};
 use rustix::fs::{Access, Mode, OFlags, access};
 use tempfile::NamedTempFile;
-use wire::reads::{SEARCHED_HEAD_SIZE, is_program};
 use wire::tree::{EntryState, EntryTime, PACKED_SIZE_MAX};
 
 use super::walk::{FileSet, SetDirectory, SetEntry, SetFile, modified};
@@ -127,21 +127,20 @@ impl FileSet {
         has_changed
     }
 
-    /// True if the beginning of a stored program has this word. With `all`, other small files
-    /// count too.
-    pub fn mentions(&mut self, word: &[u8], all: bool) -> bool {
+    /// True if a stored program mentions this variable. With `all`, other small files count too.
+    pub fn mentions(&mut self, variable: wire::reads::Access, all: bool) -> bool {
         let mut is_found = false;
         self.root.for_each_stored(&mut |file| {
+            let searched = SearchedFile {
+                path: file.path.as_os_str().as_bytes(),
+                is_executable: file.mode & 0o100 != 0,
+            };
             let is_of_git = file.path.iter().any(|name| name == ".git");
-            let is_program = is_program(file.path.as_os_str().as_bytes(), file.mode & 0o100 != 0);
-            let is_searched = is_program || all && file.length <= PACKED_SIZE_MAX;
+            let is_searched = searched.is_program() || all && file.length <= PACKED_SIZE_MAX;
 
             if !is_found && !is_of_git && is_searched {
-                let mut bytes = Vec::new();
-                let head = std::fs::File::open(&file.path).map(|it| it.take(SEARCHED_HEAD_SIZE));
-                // Storing the file reports the error.
-                let _ = head.and_then(|mut it| it.read_to_end(&mut bytes));
-                is_found = bytes.windows(word.len()).any(|part| part == word);
+                let found = searched.variables(File::open(&file.path), SEARCHED_HEAD_SIZE);
+                is_found = found.contains(&variable);
             }
         });
         is_found

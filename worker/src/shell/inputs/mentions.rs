@@ -5,17 +5,18 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::Read;
+use std::io::{self, Cursor, Read, Seek, SeekFrom};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::{Mutex, OnceLock};
 
+use content::{SEARCHED_HEAD_SIZE, SearchedFile};
 use sandbox::AsUser;
+use wire::EntryKind;
 use wire::job::{as_path, is_system_software};
-use wire::reads::{Access, COUNT_WORD, NUMBER_WORD, SEARCHED_HEAD_SIZE, is_program};
+use wire::reads::Access;
 use wire::tree::Tree;
-use wire::{EntryKind, FileAddress};
 
 use super::layout::part_of;
 use super::stage::{InputFile, Stager};
@@ -23,11 +24,10 @@ use crate::lock;
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::supply::InputError;
 
-/// Bytes that are searched of a program, or of a file that a run has read.
-pub(super) const SEARCHED_SIZE_MAX: u64 = 64 << 20;
-
 /// Number of programs that are fetched at the same time.
 const BATCH_SIZE: usize = 8;
+/// Bytes that are fetched at once. A program that is larger is read in parts.
+const PART_SIZE: u64 = 1 << 20;
 
 /// For each variable that is mentioned, one of the files that do.
 pub(super) type Mentions = BTreeMap<Access, Vec<u8>>;
@@ -50,20 +50,60 @@ impl JobMentions {
     }
 }
 
-pub(super) fn variables_in(bytes: &[u8]) -> impl Iterator<Item = Access> {
-    let first = NUMBER_WORD.as_bytes()[0];
-    let starts = (0..bytes.len()).filter(move |at| bytes[*at] == first);
-
-    starts.filter_map(|at| match &bytes[at..] {
-        rest if rest.starts_with(COUNT_WORD.as_bytes()) => Some(Access::ChunkCount),
-        rest => rest
-            .starts_with(NUMBER_WORD.as_bytes())
-            .then_some(Access::ChunkNumber),
-    })
+/// A stored file, which `fetch` returns in parts, by offset and length.
+pub(super) struct RangeReader<F> {
+    fetch: F,
+    length: u64,
+    position: u64,
+    /// The part that was fetched last, and its offset.
+    part: (u64, Vec<u8>),
 }
 
-fn mentions_of(path: &[u8], bytes: &[u8]) -> Mentions {
-    variables_in(bytes).map(|it| (it, path.to_vec())).collect()
+impl<F: Fn(u64, u64) -> Result<Vec<u8>, InputError>> RangeReader<F> {
+    pub(super) fn new(length: u64, fetch: F) -> Self {
+        Self {
+            fetch,
+            length,
+            position: 0,
+            part: (0, Vec::new()),
+        }
+    }
+}
+
+impl<F: Fn(u64, u64) -> Result<Vec<u8>, InputError>> Read for RangeReader<F> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.position >= self.length {
+            return Ok(0);
+        }
+
+        let start = self.position - self.position % PART_SIZE;
+        if self.part.0 != start || self.part.1.is_empty() {
+            let part = (self.fetch)(start, PART_SIZE.min(self.length - start));
+            self.part = (start, part.map_err(|error| io::Error::other(error.why))?);
+        }
+
+        let rest = self.part.1.get((self.position - start) as usize..);
+        let count = rest.ok_or(io::ErrorKind::UnexpectedEof)?.read(buffer)?;
+        self.position += count as u64;
+        Ok(count)
+    }
+}
+
+impl<F> Seek for RangeReader<F> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let position = match to {
+            SeekFrom::Start(offset) => Some(offset),
+            SeekFrom::End(offset) => self.length.checked_add_signed(offset),
+            SeekFrom::Current(offset) => self.position.checked_add_signed(offset),
+        };
+        self.position = position.ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(self.position)
+    }
+}
+
+fn mentions_of(file: SearchedFile<'_>, content: io::Result<impl Read + Seek>) -> Mentions {
+    let found = file.variables(content, SEARCHED_HEAD_SIZE).into_iter();
+    found.map(|it| (it, file.path.to_vec())).collect()
 }
 
 /// A file that cannot be read may have both.
@@ -104,7 +144,7 @@ impl Stager {
         let mut known = lock(&job.of_machine);
         for path in named.iter().map(|it| &it.path) {
             if !is_system_software(as_path(path)) {
-                let search = || mentions_in_program(as_path(path), path, SEARCHED_SIZE_MAX);
+                let search = || mentions_in_program(as_path(path), path);
                 found.extend(known.entry(path.clone()).or_insert_with(search).clone());
             }
         }
@@ -129,20 +169,18 @@ impl Stager {
             Some(piece) => piece,
             None => (0, self.length_of(input.wanted())?),
         };
-        let size_max = if is_program(&input.path, input.mode & 0o100 != 0) {
-            SEARCHED_SIZE_MAX
-        } else {
-            SEARCHED_HEAD_SIZE
-        };
+        let content = RangeReader::new(length, |start, length| {
+            let mut bytes = Vec::new();
+            self.copy_range(input.wanted(), offset + start, length, &mut bytes)?;
+            Ok(bytes)
+        });
 
-        let mut bytes = Vec::new();
-        self.copy_range(input.wanted(), offset, length.min(size_max), &mut bytes)?;
-        found.extend(mentions_of(&input.path, &bytes));
+        found.extend(mentions_of(searched(input), Ok(content)));
         Ok(())
     }
 
     fn search_tree(&self, tree: &Tree<Vec<u8>>, found: &mut Mentions) -> Result<(), InputError> {
-        let mut programs = Vec::new();
+        let mut small = Vec::new();
         let mut open = vec![(Vec::new(), 0)];
         while let Some((path, at)) = open.pop() {
             let entry = &tree.entries()[at];
@@ -153,24 +191,21 @@ impl Stager {
             }
 
             let has_bytes = entry.kind() == EntryKind::File && entry.length() > 0;
-            if has_bytes && is_program(&path, entry.is_executable()) {
-                let file = part_of(tree, at, path).expect("it is a file");
-                let offset = file.address.piece.map_or(0, |(offset, _)| offset);
-                let piece = Some((offset, entry.length().min(SEARCHED_SIZE_MAX)));
-                programs.push((
-                    file.path,
-                    FileAddress {
-                        piece,
-                        ..file.address
-                    },
-                ));
+            let file = part_of(tree, at, path).filter(|it| has_bytes && searched(it).is_program());
+            match file {
+                Some(file) if entry.length() > PART_SIZE => self.search_file(&file, found)?,
+                Some(mut file) => {
+                    file.address.piece.get_or_insert((0, entry.length()));
+                    small.push(file);
+                }
+                None => {}
             }
         }
 
-        for batch in programs.chunks(BATCH_SIZE) {
-            let addresses = Vec::from_iter(batch.iter().map(|(_, address)| *address));
-            for ((path, _), bytes) in batch.iter().zip(self.reader().read_all(&addresses)?) {
-                found.extend(mentions_of(path, &bytes));
+        for batch in small.chunks(BATCH_SIZE) {
+            let addresses = Vec::from_iter(batch.iter().map(|file| file.address));
+            for (file, bytes) in batch.iter().zip(self.reader().read_all(&addresses)?) {
+                found.extend(mentions_of(searched(file), Ok(Cursor::new(bytes))));
             }
         }
         Ok(())
@@ -193,12 +228,7 @@ impl Stager {
                     Ok(kind) if kind.is_dir() => open.push(entry.path()),
                     Ok(kind) if kind.is_file() => {
                         let name = entry.file_name();
-                        let size_max = SEARCHED_HEAD_SIZE;
-                        found.extend(mentions_in_program(
-                            &entry.path(),
-                            name.as_bytes(),
-                            size_max,
-                        ));
+                        found.extend(mentions_in_program(&entry.path(), name.as_bytes()));
                     }
                     Ok(_) | Err(_) => {}
                 }
@@ -208,12 +238,23 @@ impl Stager {
     }
 }
 
+fn searched(input: &InputFile) -> SearchedFile<'_> {
+    SearchedFile {
+        path: &input.path,
+        is_executable: input.mode & 0o100 != 0,
+    }
+}
+
 /// Searches a file of this machine, if it is a program.
-fn mentions_in_program(path: &Path, shown: &[u8], size_max: u64) -> Mentions {
-    let is_searched = |it: fs::Metadata| {
-        it.is_file() && is_program(path.as_os_str().as_bytes(), it.mode() & 0o111 != 0)
+fn mentions_in_program(path: &Path, shown: &[u8]) -> Mentions {
+    let Some(metadata) = path.metadata().ok().filter(|it| it.is_file()) else {
+        return Mentions::new();
     };
-    if !path.metadata().is_ok_and(is_searched) {
+    let searched = SearchedFile {
+        path: path.as_os_str().as_bytes(),
+        is_executable: metadata.mode() & 0o111 != 0,
+    };
+    if !searched.is_program() {
         return Mentions::new();
     }
 
@@ -223,10 +264,11 @@ fn mentions_in_program(path: &Path, shown: &[u8], size_max: u64) -> Mentions {
         .read(true)
         .custom_flags(flags)
         .open(path);
-
-    let mut bytes = Vec::new();
-    match file.and_then(|it| it.take(size_max).read_to_end(&mut bytes)) {
-        Ok(_) => mentions_of(shown, &bytes),
-        Err(_) => all_mentions(shown),
-    }
+    mentions_of(
+        SearchedFile {
+            path: shown,
+            ..searched
+        },
+        file,
+    )
 }

@@ -189,9 +189,15 @@ fn words_of(text: &[u8]) -> Vec<Vec<u8>> {
     let unescaped = replace(text, b"\\ ", b"\0");
     let quoted = text.split(|byte| b"\"'".contains(byte));
     let plain = unescaped.split(|byte| SEPARATORS.contains(byte));
+    let with_braces = unescaped.split(|byte| SEPARATORS.contains(byte) && *byte != b'{');
 
     let mut words = Vec::new();
-    for part in [text].into_iter().chain(quoted).chain(plain) {
+    for part in [text]
+        .into_iter()
+        .chain(quoted)
+        .chain(plain)
+        .chain(with_braces)
+    {
         let after_option = part.strip_prefix(b"-").and_then(|it| it.get(1..));
         let after_name = part.splitn(2, |byte| *byte == b'=').nth(1);
         let found = [Some(part), after_option, after_name].into_iter().flatten();
@@ -217,14 +223,14 @@ fn with_prefix(path: &Path) -> Vec<PathBuf> {
 
 /// For a pattern, the directory that the shell would list.
 fn before_wildcard(word: &[u8]) -> &[u8] {
-    let Some(wildcard) = word.iter().position(|byte| b"*?[$".contains(byte)) else {
+    let Some(wildcard) = word.iter().position(|byte| b"*?[{$".contains(byte)) else {
         return word;
     };
     let slash = word[..wildcard].iter().rposition(|byte| *byte == b'/');
     &word[..slash.unwrap_or(0)]
 }
 
-/// Hashes the size and time of a file, or of all files below a directory.
+/// Hashes the real path, size and time of a file, or of all files below a directory.
 fn stamp_of(top: &Path) -> Option<Hash> {
     let mut key = KeyHasher::default();
     let mut visited = BTreeSet::new();
@@ -241,7 +247,7 @@ fn stamp_of(top: &Path) -> Option<Hash> {
         match Some(&real).filter(|_| !is_volatile).map(fs::metadata) {
             Some(Ok(found)) if found.is_file() => {
                 let stamp = format!("{} {}.{}", found.len(), found.mtime(), found.mtime_nsec());
-                key.add("file", &[stamp.as_bytes()]);
+                key.add("file", &[real.as_os_str().as_bytes(), stamp.as_bytes()]);
             }
             Some(Ok(found)) if found.is_dir() && visited.insert((found.dev(), found.ino())) => {
                 let entries = fs::read_dir(&path).into_iter().flatten().flatten();

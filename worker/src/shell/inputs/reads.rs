@@ -5,26 +5,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use content::view::{Found, LayerEntry, NodeContent, View, ViewNode};
+use content::{SEARCHED_DATA_SIZE, SEARCHED_HEAD_SIZE, SearchedFile};
 use wire::job::{as_path, is_system_software};
-use wire::reads::{
-    Access, BYTECODE_DIRECTORY, COUNT_WORD, RECORD_SIZE_MAX, Read, ReadRecord, SEARCHED_HEAD_SIZE,
-};
+use wire::reads::{Access, BYTECODE_DIRECTORY, RECORD_SIZE_MAX, Read, ReadRecord};
 use wire::{EntryKind, FileAddress, Hash};
 
 use super::keys::KeyHasher;
-use super::mentions::{SEARCHED_SIZE_MAX, variables_in};
+use super::mentions::RangeReader;
 use super::reuse::CachedJob;
 use super::view::StagedView;
 use crate::listing::StoredReader;
 use crate::lock;
 use crate::mount::{TreeBytes, UsedPaths};
 use crate::shell::runs::chunk_run::ChunkRun;
-
-const SEARCH_STEP: u64 = 4 << 20;
 
 /// Bytes of a read in a record at most, besides its path.
 const READ_SIZE: usize = 64;
@@ -33,8 +30,8 @@ const READ_SIZE: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct ReadMemory {
     directories: Mutex<BTreeMap<(Access, Vec<u8>), Hash>>,
-    /// The variables that each file mentions, by its hash.
-    mentions: Mutex<BTreeMap<Hash, BTreeSet<Access>>>,
+    /// The variables that each file mentions.
+    mentions: Mutex<BTreeMap<(PathBuf, Hash), BTreeSet<Access>>>,
 }
 
 /// The paths that a run has used, and its view at its end.
@@ -273,7 +270,10 @@ impl<'a> RunReads<'a> {
         let mut mentioned = BTreeMap::new();
         let mut search = |path: &Path, node: &ViewNode| {
             let at = stored_entry(view, node).filter(|at| !staged.is_of_environment(*at));
-            for access in at.into_iter().flat_map(|at| self.mentions(at, stored)) {
+            for access in at
+                .into_iter()
+                .flat_map(|at| self.mentions(path, at, stored))
+            {
                 mentioned.entry(access).or_insert_with(|| path.to_owned());
             }
         };
@@ -317,41 +317,42 @@ impl<'a> RunReads<'a> {
         reads.collect()
     }
 
-    /// The variables that a stored file mentions. One that cannot be read may have both.
-    fn mentions(&self, at: LayerEntry, stored: &StoredReader<'_>) -> BTreeSet<Access> {
-        let mut found = BTreeSet::new();
+    /// The variables that a stored file mentions. `path` is its place in the view.
+    fn mentions(&self, path: &Path, at: LayerEntry, stored: &StoredReader<'_>) -> BTreeSet<Access> {
         let Some((staged, view)) = &self.views else {
-            return found;
+            return BTreeSet::new();
         };
 
         let entry = view.entry(at);
-        let size_max = match staged.rows_layer == Some(at.layer) {
-            true if self.run.staged.withholds_rows() => 0,
-            _ if entry.is_executable() => u64::MAX,
-            true => SEARCHED_HEAD_SIZE,
-            false => SEARCHED_SIZE_MAX,
+        let is_of_row = staged.rows_layer == Some(at.layer);
+        let is_withheld = is_of_row && self.run.staged.withholds_rows();
+        let Some((file, start)) = view.place(at).filter(|_| !is_withheld) else {
+            return BTreeSet::new();
         };
-        let searched = entry.length().min(size_max);
-        let Some((file, start)) = view.place(at).filter(|_| searched > 0) else {
-            return found;
-        };
-        if let Some(known) = lock(&self.memory.mentions).get(&entry.hash()) {
+        let name = (path.to_owned(), entry.hash());
+        if let Some(known) = lock(&self.memory.mentions).get(&name) {
             return known.clone();
         }
 
-        for offset in (0..searched).step_by(SEARCH_STEP as usize) {
-            let length = (searched - offset).min(SEARCH_STEP + COUNT_WORD.len() as u64);
+        let searched = SearchedFile {
+            path: path.as_os_str().as_bytes(),
+            is_executable: entry.is_executable(),
+        };
+        let content = RangeReader::new(entry.length(), |offset, length| {
             let address = FileAddress {
                 file: file.file(),
                 piece: Some((start + offset, length)),
             };
-            let Ok(pieces) = stored.read_all(&[address]) else {
-                return [Access::ChunkNumber, Access::ChunkCount].into();
-            };
-            found.extend(pieces.iter().flat_map(|bytes| variables_in(bytes)));
-        }
+            Ok(stored.read_all(&[address])?.pop().unwrap_or_default())
+        });
+        let data_size = if is_of_row {
+            SEARCHED_HEAD_SIZE
+        } else {
+            SEARCHED_DATA_SIZE
+        };
+        let found = searched.variables(Ok(content), data_size);
 
-        lock(&self.memory.mentions).insert(entry.hash(), found.clone());
+        lock(&self.memory.mentions).insert(name, found.clone());
         found
     }
 }

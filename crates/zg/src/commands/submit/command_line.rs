@@ -42,7 +42,7 @@ pub struct JobCommandLine {
     /// Run only what an earlier job has not finished
     ///
     /// Its finished chunks are kept, and the others run with today's files.
-    /// The table must be the same, row for row [default: your newest job from this folder].
+    /// Rows are found by their values [default: your newest job from this folder with this command].
     #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     #[arg(conflicts_with = "file", help_heading = COMMON)]
     pub resume: Option<String>,

@@ -8,18 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use client::escape::printable;
 use client::report::Failure;
 use client::selected::find_chunk;
-use client::{ClientError, Connection, JobDraft, SentFiles, first_difference};
+use client::{Connection, JobDraft, SentFiles, first_difference};
 use serde_json::{Value, json};
-use submit::resume;
-use wire::job::{
-    CHUNK_FILES_PATH, Input, JobSpec, ROOT_PATH, STDIN_PATH, TABLE_PATH, TableRow, as_path,
-};
+use submit::difference::{changed_input, changed_variables, unless_gone};
+use wire::ChunkState;
+use wire::job::{JobSpec, TableRow, as_path};
 use wire::reads::{Access, Read, ReadRecord};
 use wire::record::JobRecord;
 use wire::result::ChunkResult;
 use wire::stream::ClientStdin;
 use wire::view::ViewRoot;
-use wire::{ChunkState, FileId};
 
 /// Number of chunks whose records are read. The others count like the last of them.
 const RECORDS_MAX: usize = 200;
@@ -144,14 +142,6 @@ impl Reuse {
             .map(|(count, why)| json!({ "count": count, "because": why }))
             .collect();
         json!({ "reused": self.reused, "compared_with": self.earlier, "ran": ran })
-    }
-}
-
-/// `None` for something that was deleted, or that this account may not read.
-fn unless_gone<T>(found: Result<T, ClientError>) -> Result<Option<T>, Failure> {
-    match found {
-        Err(error) if error.affects_all() => Err(error.into()),
-        found => Ok(found.ok()),
     }
 }
 
@@ -373,10 +363,6 @@ fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
             "the command",
         ),
         (
-            before.command.chunk_environment != now.command.chunk_environment,
-            "--chunk-env",
-        ),
-        (
             before.command.secrets != now.command.secrets,
             "the names of the secrets",
         ),
@@ -407,66 +393,9 @@ fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
         .into_iter()
         .find(|(has_changed, _)| *has_changed)
         .map(|(_, name)| name.to_owned());
-    part.or_else(|| resume::changed_variables(earlier, new).into_iter().next())
+    part.or_else(|| changed_variables(earlier, new).into_iter().next())
 }
 
 fn places(spec: &JobSpec) -> Option<&[ViewRoot]> {
     Some(&spec.project.view.as_ref()?.roots)
-}
-
-/// The first path among the shared inputs whose content or mode differs.
-fn changed_input(
-    connection: &mut Connection,
-    earlier: &JobDraft,
-    new: &JobDraft,
-) -> Result<Option<String>, Failure> {
-    let inputs = |draft: &JobDraft| -> BTreeMap<Vec<u8>, (FileId, Input)> {
-        let all = draft.inputs.iter().zip(&draft.spec.inputs.files);
-        let shared = all.filter(|(_, input)| {
-            input.path != CHUNK_FILES_PATH
-                && !input.is_layer()
-                && !input.path.starts_with(TABLE_PATH)
-        });
-        shared
-            .map(|(file, it)| {
-                (
-                    it.path.clone(),
-                    (
-                        *file,
-                        Input {
-                            modified_ns: None,
-                            ..it.clone()
-                        },
-                    ),
-                )
-            })
-            .collect()
-    };
-
-    let before = inputs(earlier);
-    let now = inputs(new);
-    for path in before
-        .keys()
-        .chain(now.keys())
-        .filter(|path| before.get(*path) != now.get(*path))
-    {
-        let shown = path.strip_prefix(ROOT_PATH).unwrap_or(path);
-        let [old, tree] =
-            [earlier, new].map(|draft| unless_gone(connection.input_tree(draft, path)));
-        let changed = match old?.flatten().zip(tree?.flatten()) {
-            // Trees differ also if only times do.
-            Some((old, tree)) => first_difference(
-                &SentFiles::of_tree(&old, shown),
-                &SentFiles::of_tree(&tree, shown),
-            )
-            .map(printable),
-            None if path.is_empty() => Some("the folder".into()),
-            None if path == STDIN_PATH => Some("standard input".into()),
-            None => Some(printable(shown.strip_prefix(b".zg/").unwrap_or(shown))),
-        };
-        if changed.is_some() {
-            return Ok(changed);
-        }
-    }
-    Ok(None)
 }

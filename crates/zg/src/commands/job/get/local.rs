@@ -109,9 +109,26 @@ impl LocalResults {
         found.map_or(true, |(found, real)| self.made.contains(&real, &found))
     }
 
-    /// Remembers the files of a directory that a get has made, to name those that are no results.
+    /// The directories at and just below this one that earlier gets may have made for chunks.
+    fn earlier_directories(&self) -> Vec<PathBuf> {
+        if self.is_made(&self.path) {
+            return vec![PathBuf::new()];
+        }
+
+        // The current directory also has the results of unrelated jobs.
+        let is_here = self.path.canonicalize().ok() == std::env::current_dir().ok();
+        let is_of_chunk = |name: &[u8]| name.contains(&b'=') || name.iter().all(u8::is_ascii_digit);
+
+        let entries = self.path.read_dir().into_iter().flatten().flatten();
+        let made = entries.filter(|it| it.path().is_dir() && self.is_made(&it.path()));
+        let names = made.map(|entry| entry.file_name());
+        let names = names.filter(|name| !is_here || is_of_chunk(name.as_bytes()));
+        names.map(PathBuf::from).collect()
+    }
+
+    /// Remembers the files that earlier gets have left, to name those that are no results.
     pub(super) fn look_for_leftovers(&mut self) {
-        let mut open = Vec::from_iter(self.is_made(&self.path).then(PathBuf::new));
+        let mut open = self.earlier_directories();
         while let Some(directory) = open.pop() {
             let entries = self.path.join(&directory).read_dir();
             for entry in entries.into_iter().flatten().flatten() {
@@ -344,6 +361,18 @@ impl LocalResults {
         }
     }
 
+    pub(super) fn warn_of_leftovers(&self, output: &Output) {
+        if !self.leftovers.is_empty() {
+            let paths = self.leftovers.iter();
+            output.warn(&format!(
+                "warning: {} also has files that are no results of job {}: {}",
+                quoted(&self.path),
+                self.number,
+                listed(paths.map(|path| printable(path.as_os_str().as_bytes())))
+            ));
+        }
+    }
+
     fn print_notes(&self, output: &Output) {
         let here = std::env::current_dir().unwrap_or_default();
         let shown = |path: &PathBuf| {
@@ -369,13 +398,7 @@ impl LocalResults {
                 "zg: job {number} deleted {names}; a get deletes nothing"
             ));
         }
-        if !self.leftovers.is_empty() {
-            let names = listed(self.leftovers.iter().map(shown));
-            output.warn(&format!(
-                "warning: {} also has files that are no results of job {number}: {names}",
-                quoted(&self.path)
-            ));
-        }
+        self.warn_of_leftovers(output);
         for directory in self.replaced.iter().filter(|it| it.exists()) {
             output.note(&format!(
                 "zg: the replaced files are in {}",

@@ -112,7 +112,10 @@ pub fn get(
     }
 
     let mut local = LocalResults::new(connection, &found, directory, options)?;
-    if selection.is_whole() && listings.iter().any(|(.., pages)| pages.names.are_of_rows()) {
+    let has_directories = listings
+        .iter()
+        .any(|(.., pages)| pages.names.has_directories());
+    if selection.is_whole() && has_directories {
         local.look_for_leftovers();
     }
 
@@ -141,6 +144,7 @@ pub fn get(
         }
 
         if count == 0 && below.is_none() {
+            local.warn_of_leftovers(output);
             return results::report(
                 output,
                 job,

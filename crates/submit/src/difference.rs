@@ -1,0 +1,95 @@
+//! What differs between the definitions of two jobs, for `--resume` and `zg job explain`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::escape::printable;
+use client::report::Failure;
+use client::{ClientError, Connection, JobDraft, SentFiles, first_difference};
+use wire::FileId;
+use wire::job::{CHUNK_FILES_PATH, Input, ROOT_PATH, STDIN_PATH, TABLE_PATH};
+
+/// The variables that differ, as `$NAME`.
+pub fn changed_variables(earlier: &JobDraft, new: &JobDraft) -> Vec<String> {
+    let before = &earlier.spec.command;
+    let now = &new.spec.command;
+
+    let mut changed = BTreeSet::new();
+    for (before, now) in [
+        (&before.environment, &now.environment),
+        (&before.chunk_environment, &now.chunk_environment),
+    ] {
+        let names = before.keys().chain(now.keys());
+        changed.extend(names.filter(|name| before.get(*name) != now.get(*name)));
+    }
+
+    let names = changed
+        .into_iter()
+        .filter(|it| !wire::variables::is_ours(it));
+    names.map(|name| format!("${}", printable(name))).collect()
+}
+
+/// The first path among the shared inputs outside the view whose content or mode differs. The
+/// files of both jobs are stored.
+pub fn changed_input(
+    connection: &mut Connection,
+    earlier: &JobDraft,
+    new: &JobDraft,
+) -> Result<Option<String>, Failure> {
+    let inputs = |draft: &JobDraft| -> BTreeMap<Vec<u8>, (FileId, Input)> {
+        let all = draft.inputs.iter().zip(&draft.spec.inputs.files);
+        let shared = all.filter(|(_, input)| {
+            input.path != CHUNK_FILES_PATH
+                && !input.is_layer()
+                && !input.path.starts_with(TABLE_PATH)
+        });
+        shared
+            .map(|(file, it)| {
+                (
+                    it.path.clone(),
+                    (
+                        *file,
+                        Input {
+                            modified_ns: None,
+                            ..it.clone()
+                        },
+                    ),
+                )
+            })
+            .collect()
+    };
+
+    let before = inputs(earlier);
+    let now = inputs(new);
+    for path in before
+        .keys()
+        .chain(now.keys())
+        .filter(|path| before.get(*path) != now.get(*path))
+    {
+        let shown = path.strip_prefix(ROOT_PATH).unwrap_or(path);
+        let [old, tree] =
+            [earlier, new].map(|draft| unless_gone(connection.input_tree(draft, path)));
+        let changed = match old?.flatten().zip(tree?.flatten()) {
+            // Trees differ also if only times do.
+            Some((old, tree)) => first_difference(
+                &SentFiles::of_tree(&old, shown),
+                &SentFiles::of_tree(&tree, shown),
+            )
+            .map(printable),
+            None if path.is_empty() => Some("the folder".into()),
+            None if path == STDIN_PATH => Some("standard input".into()),
+            None => Some(printable(shown.strip_prefix(b".zg/").unwrap_or(shown))),
+        };
+        if changed.is_some() {
+            return Ok(changed);
+        }
+    }
+    Ok(None)
+}
+
+/// `None` for something that was deleted, or that this account may not read.
+pub fn unless_gone<T>(found: Result<T, ClientError>) -> Result<Option<T>, Failure> {
+    match found {
+        Err(error) if error.affects_all() => Err(error.into()),
+        found => Ok(found.ok()),
+    }
+}
