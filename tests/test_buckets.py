@@ -85,6 +85,20 @@ def test_the_number_counts_if_an_image_or_an_object_reads_it(ann, store, cluster
             ann.ok(f"zg run -k --cache --param x={values} {line}", expected)
 
 
+def test_the_inputs_of_a_row_may_be_parts_of_one_prefix(ann, store):
+    store.write({"p/s/R1.fq": "1\n", "p/s/R2.fq": "2\n", "p/s/R1.fq.fai": "i\n"})
+    each = "--each-file 's3://lab/p/*/R1.fq'"
+    halves = "--input 's3://lab/p/{s}/*1.fq:in' --input 's3://lab/p/{s}/*2.fq:in'"
+
+    for options, expected in [
+        (f"{each} --input s3://lab/p -- cat {{file}} p/s/R2.fq", "1\n2\n"),
+        (f"{each} --input '{{file}}*' -- cat {{file}} {{file}}.fai", "1\ni\n"),
+        (f"{each} --input {{file.dir}} -- cat {{file}} {{file.dir}}/R2.fq", "1\n2\n"),
+        (f"--param s=s {halves} --shell 'cat in/*'", "1\n2\n"),
+    ]:
+        ann.ok(f"zg run {options}", expected)
+
+
 def test_a_growing_set_leaves_one_result_for_each_object(ann, store):
     line = (
         "zg run --cache --each-file 's3://lab/days/*.csv' --get s3://lab/out "

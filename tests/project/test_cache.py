@@ -368,6 +368,15 @@ def test_a_path_of_the_worker_counts_however_it_is_named(ann, cluster):
             ann.ok(f"zg run --cache {options}", f"{content}\n")
 
 
+def test_a_result_that_was_made_from_a_checkpoint_is_not_reused(ann):
+    script = "cat $ZG_PREVIOUS_DIR/state 2> /dev/null || { cp in state; exit 1; }"
+    for content in ["1\n", "2\n"]:
+        ann.write({"in": content})
+        ann.ok(f"zg submit --cache --wait --retries 1 --shell '{script}'")
+        ann.ok("zg logs last", content)
+    assert "a previous attempt" in ann.ok("zg explain last")
+
+
 def test_a_link_on_the_worker_counts_by_its_target(ann, cluster):
     for version in ["1", "2"]:
         for machine in cluster.workers:

@@ -231,6 +231,27 @@ def test_a_resumed_job_warns_of_changes_that_concern_all_chunks(ann, before, now
     assert ("warning" in ended.error) == bool(changed), ended
 
 
+@pytest.mark.parametrize("command", ["sh large", "make -s -f all.mk"])
+def test_a_resumed_job_names_the_file_that_uses_the_number_whatever_it_is_called(ann, command):
+    name = "large" if "large" in command else "seed.mk"
+    content = "\n" * (2 << 20) + "echo $ZG_CHUNK" if "large" in command else "a:; echo $(ZG_CHUNK)"
+    ann.write({name: content, "all.mk": "include seed.mk", "README.md": "$ZG_CHUNK"})
+
+    ann.ok(f"zg run --param a=y -- {command}")
+    ann.fails(f"zg run --resume --param a=x,y -- {command}", f"and {name} may use")
+
+    ann.write({name: "a:;" if "make" in command else ":"})
+    ann.ok(f"zg run --resume --param a=x,y -- {command}")
+
+
+def test_a_resumed_job_warns_of_a_program_that_it_cannot_search(ann):
+    ann.ok("zg run --name maker --shell 'echo echo > made.sh'")
+    options = "--input job:maker -- sh maker/made.sh"
+    ann.ok(f"zg run --param a=y {options}")
+
+    ann.notes(f"zg run --resume --param a=x,y {options}", "another $ZG_CHUNK.", "another job")
+
+
 def test_a_resumed_job_keeps_no_result_that_depends_on_the_size_of_the_array(ann):
     ann.write({"share.sh": "seq 6 | split -n r/$ZG_CHUNK/$ZG_CHUNK_COUNT"})
     for before, now in [("--array 1-2", "--array 1-3"), ("--param a=x,y", "--param a=x,y,z")]:

@@ -197,16 +197,38 @@ def test_no_input_of_a_chunk_hides_another(ann, origin):
         ann.ok(f"zg run {options}", expected)
 
 
+def test_an_input_that_begins_with_a_cell_is_where_the_command_expects_it(ann, origin):
+    origin.files |= {"/p/R1": b"1\n", "/p/R1.index": b"index\n", "/p/R2": b"2\n"}
+    ann.write({"p/R2": "old\n"})
+    each = f"--each-file {origin.url}/p/R1"
+
+    for options, expected in [
+        (f"{each} --input {{file.dir}}/R2 -- cat {{file}} {{file.dir}}/R2", "1\n2\n"),
+        (f"{each} --input {{file}}.index -- cat {{file}}.index", "index\n"),
+        (f"--param d={origin.url}/p --input {{d}}/R2 --no-input -- cat {{d}}/R2", "2\n"),
+    ]:
+        ann.ok(f"zg run {options}", expected)
+
+
+def test_inputs_may_overlap_where_they_are_the_same(ann, origin):
+    origin.files["/x"] = b"x\n"
+    ann.write({"data/a.csv": "a\n", "data/meta": "m\n"})
+
+    line = "zg run --no-input --each-file 'data/*.csv' --input data -- cat {file} data/meta"
+    ann.ok(line, "a\nm\n")
+    ann.ok(f"zg run --each-file {origin.url}/x --input {origin.url}/x -- cat {{file}}", "x\n")
+
+
 class Redirector(Handler):
-    """Sends `/latest` on to `server.latest`. All files have one ETag."""
+    """Sends `/latest` on to `server.latest`. A file has the end of its URL, and `server.etag`."""
 
     def do_GET(self):
         is_redirect = self.path == "/latest"
-        content = b"" if is_redirect else self.path[:3].encode()
-        self.server.downloads[self.path[:3]] += bool(self.headers["If-Match"])
+        content = b"" if is_redirect else self.path[-1:].encode()
 
         self.send_response(302 if is_redirect else 200)
-        self.send_header(*("Location", self.server.latest) if is_redirect else ("ETag", '"same"'))
+        self.send_header("Location", self.server.latest)
+        self.send_header("ETag", self.server.etag)
         self.send_header("Content-Length", str(len(content)))
         self.end_headers()
         self.wfile.write(content)
@@ -216,9 +238,14 @@ def test_the_target_of_a_redirect_is_part_of_the_version(ann, origin):
     origin.RequestHandlerClass = Redirector
     line = f"zg run --input {origin.url}/latest -- cat latest"
 
-    for origin.latest in ["v1", "/v2?signature=a", f"{origin.url}/v2?signature=b"]:
-        ann.ok(line, "/v1" if origin.latest == "v1" else "/v2")
-    assert origin.downloads["/v2"] == 1
+    origin.etag = '"0-1"'
+    for origin.latest in ["v1", "/v2", f"{origin.url}/get?v=3", "get?v=4"]:
+        ann.ok(line, origin.latest[-1])
+
+    # Such an ETag stands for the content, so only the first is downloaded.
+    origin.etag = f'"{hashlib.md5(b"a").hexdigest()}"'
+    for origin.latest in ["file?signature=a", "file?signature=b"]:
+        ann.ok(line, "a")
 
     origin.latest = "latest"
     ann.fails(line, "too many redirects")

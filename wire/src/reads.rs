@@ -42,6 +42,8 @@ pub enum Access {
     ChunkCount = 6,
     /// Only as a miss: the files of the earlier result were dropped.
     Dropped = 7,
+    /// It has got files from an earlier attempt, and what that one has read is unknown.
+    EarlierAttempt = 8,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]

@@ -7,6 +7,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpRequest, HttpRequestBody, HttpResponse, ReqwestConnector,
 };
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::Url;
 use serde::Deserialize;
 use wire::store::StoreSettings;
 
@@ -25,8 +26,11 @@ const TYPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b
 
 const REDIRECTS_MAX: usize = 10;
 
-/// In a version, what comes between the ETag and the hash of the path that a redirect leads to. An
-/// ETag tells only the versions of one resource apart. Queries often have signatures that change.
+/// The hexadecimal digits of an MD5 sum.
+const HASH_DIGITS_MIN: usize = 32;
+
+/// In a version, what comes between the ETag and the hash of the URL that a redirect leads to. An
+/// ETag tells only the versions of one resource apart.
 const REDIRECT_MARK: &str = " at ";
 
 pub(crate) struct Http(HttpClient);
@@ -67,14 +71,14 @@ impl Http {
         Ok(Self(HttpClient::new(client)))
     }
 
-    /// Requests a file from `offset` on. The server may send all of it. Also returns the path to
+    /// Requests a file from `offset` on. The server may send all of it. Also returns the URL to
     /// which redirects have led, if there were any.
     pub(crate) async fn get(
         &self,
         url: &str,
         version: Option<&str>,
         offset: u64,
-    ) -> Result<(HttpResponse, Option<String>), TransferError> {
+    ) -> Result<(HttpResponse, Option<Url>), TransferError> {
         let range = (offset > 0).then(|| format!("bytes={offset}-"));
         let headers = [
             ("if-match", version.map(tag_of)),
@@ -82,7 +86,7 @@ impl Http {
         ];
 
         let mut target = utf8_percent_encode(url, TYPED).to_string();
-        let mut path = None;
+        let mut redirected_to = None;
         for _ in 0..=REDIRECTS_MAX {
             let mut request = request_for(url, &target)?;
             for (name, value) in headers {
@@ -94,16 +98,16 @@ impl Http {
 
             let response = self.send(url, request).await?;
             if !response.status().is_redirection() {
-                return Ok((response, path));
+                return Ok((response, redirected_to));
             }
 
             let location = response.headers().get("location");
             let location = location.ok_or_else(|| unusable(url, response.status()))?;
-            let next = reqwest::Url::parse(&target)
+            let next = Url::parse(&target)
                 .and_then(|it| it.join(&String::from_utf8_lossy(location.as_bytes())))
                 .map_err(|error| unusable(url, error))?;
-            path = Some(next.path().to_owned());
-            target = next.into();
+            target = next.to_string();
+            redirected_to = Some(next);
         }
         Err(unusable(url, "it has too many redirects"))
     }
@@ -212,15 +216,24 @@ pub(crate) fn of_connection(error: object_store::client::HttpError) -> object_st
 pub(crate) fn facts_of(
     url: &str,
     response: &HttpResponse,
-    redirected_to: Option<&str>,
+    redirected_to: Option<&Url>,
 ) -> Result<(ObjectFacts, u64), TransferError> {
     let header = |name: &str| response.headers().get(name)?.to_str().ok();
     let mut version = header("etag")
         .filter(|it| !it.is_empty())
         .map(str::to_owned);
-    if let Some((version, path)) = version.as_mut().zip(redirected_to) {
+    if let Some((version, target)) = version.as_mut().zip(redirected_to) {
+        // A hash of the content holds on every mirror, and with every signature in the query.
+        let mut parts = version.split(|it: char| !it.is_ascii_hexdigit());
+        let is_hash = parts.any(|digits| digits.len() >= HASH_DIGITS_MIN);
+        let resource = if is_hash {
+            target.path()
+        } else {
+            target.as_str()
+        };
+
         *version += REDIRECT_MARK;
-        *version += &wire::hex(&content::hash_bytes(path.as_bytes()).0[..8]);
+        *version += &wire::hex(&content::hash_bytes(resource.as_bytes()).0[..8]);
     }
 
     if response.status() == 206 {

@@ -154,7 +154,7 @@ impl Location {
         let url = self.url();
         if let RemoteStore::Web(http) = &*self.store {
             let (response, redirected_to) = http.get(&url, version, offset).await?;
-            let (facts, offset) = http::facts_of(&url, &response, redirected_to.as_deref())?;
+            let (facts, offset) = http::facts_of(&url, &response, redirected_to.as_ref())?;
             let pieces = response.into_body().bytes_stream();
             let pieces = pieces.map(|piece| piece.map(Vec::from).map_err(http::of_connection));
             return Ok(Download {

@@ -5,6 +5,7 @@
 //! In this order, mistakes are found before the first byte is uploaded.
 
 mod inputs;
+mod mention;
 mod rows;
 mod upload;
 
@@ -19,14 +20,15 @@ use client::{
     Submitted,
 };
 use content::Source;
-use wire::job::{CHUNK_FILES_PATH, ObjectList, as_path, is_url, split_template};
-use wire::reads::{Access, COUNT_WORD, NUMBER_WORD};
-use wire::view::{LAYERS_PATH, SOFTWARE_LAYER_PATH};
+use mention::Scope;
+use wire::job::{ObjectList, as_path, is_url, split_template};
+use wire::reads::Access;
+use wire::view::LAYERS_PATH;
 use wire::{FileAddress, limit};
 
 use crate::command::Program;
 use crate::local::{TO_WRITE, absolute_pattern, is_stdin, refuse_url};
-use crate::project::{self, Here, LocalOptions, PlannedTree, ProjectPlan};
+use crate::project::{self, Here, LocalOptions};
 use crate::results::PlacedInput;
 use crate::transfer::{Import, check_destination};
 use crate::view::{UserRules, computer_id};
@@ -150,34 +152,6 @@ fn has_folder(request: &JobRequest) -> bool {
         .any(|source| source.path.is_empty() || source.path.starts_with(LAYERS_PATH))
 }
 
-/// True if the command or an input that all chunks share has this variable. Of the view, the programs
-/// count in those layers whose paths begin with `layers`.
-fn mentions(
-    request: &JobRequest,
-    plan: &mut ProjectPlan,
-    variable: Access,
-    layers: Option<&[u8]>,
-) -> bool {
-    let word = Text::from(if variable == Access::ChunkCount {
-        COUNT_WORD
-    } else {
-        NUMBER_WORD
-    });
-    let mut words = request.command.iter().chain(&request.shell);
-    let has_own_program = request.program.is_some() || request.program_file.is_some();
-
-    let has_word = |tree: &mut PlannedTree| {
-        if tree.path.starts_with(LAYERS_PATH) {
-            layers.is_some_and(|it| tree.path.starts_with(it)) && tree.set.mentions(variable, false)
-        } else {
-            tree.path != CHUNK_FILES_PATH && tree.set.mentions(variable, true)
-        }
-    };
-    has_own_program
-        || words.any(|argument| word.is_in(&argument.0))
-        || plan.trees.iter_mut().any(has_word)
-}
-
 fn check_command_size(command: &[Text]) -> Result<(), Failure> {
     let size: usize = command.iter().map(|word| word.0.len() + 1).sum();
     if size > limit::ARGUMENTS_SIZE_MAX {
@@ -236,7 +210,7 @@ impl<'a> DraftBuilder<'a> {
         let here = Here::find()?;
         let mut request = self.connection.completed(request, &mut self.referents)?;
         let rows = self.read_table(&mut request)?;
-        self.import_urls(&mut request, &rows)?;
+        let imported = self.import_urls(&mut request, &rows)?;
         self.take_target(&mut request, &rows.table)?;
 
         let is_paid = request.protocol.is_some()
@@ -256,6 +230,7 @@ impl<'a> DraftBuilder<'a> {
             chunk_inputs: Vec::new(),
             chunk_stdin: None,
             stored: Vec::new(),
+            imported,
             built: self.take_built_software(&mut request)?,
             has_defaults,
             // A file that is not stored cannot be compared with what an earlier run has read.
@@ -274,17 +249,22 @@ impl<'a> DraftBuilder<'a> {
             let sees_software = plan.project.view.is_some() && request.image.is_none();
 
             // Workers search the rest of the view. Environments would take them too long to fetch.
-            let layers = Some(SOFTWARE_LAYER_PATH).filter(|_| !rows.table.table.is_empty());
+            let scope = if rows.table.table.is_empty() {
+                Scope::Inputs
+            } else {
+                Scope::Software
+            };
             request.ignores_chunk_numbers =
-                !mentions(&request, &mut plan, Access::ChunkNumber, layers);
-            request.ignores_chunk_count =
-                sees_software && !mentions(&request, &mut plan, Access::ChunkCount, None);
+                mention::find(&request, &mut plan, Access::ChunkNumber, scope).is_none();
+            request.ignores_chunk_count = sees_software
+                && mention::find(&request, &mut plan, Access::ChunkCount, Scope::Inputs).is_none();
         }
         if let Some(resuming) = &mut self.resuming {
             for variable in [Access::ChunkNumber, Access::ChunkCount] {
-                if mentions(&request, &mut plan, variable, Some(LAYERS_PATH)) {
-                    resuming.mentioned.push(variable);
-                }
+                let found = mention::find(&request, &mut plan, variable, Scope::View);
+                resuming
+                    .mentioned
+                    .extend(found.map(|path| (variable, here.shown(&path))));
             }
             for input in &options.inputs {
                 let own = input.path.canonicalize().ok().filter(|_| input.is_unplaced);
@@ -337,7 +317,7 @@ impl<'a> DraftBuilder<'a> {
         self.add(request)?;
 
         let PreparedJobs { graph, tables, .. } = &mut self.prepared;
-        let mentioned = self.resuming.as_ref().map_or(&[][..], |it| &it.mentioned);
+        let mentioned = &self.resuming.get_or_insert_default().mentioned;
         let resumed = resume::resumption(
             self.connection,
             self.notes,

@@ -66,6 +66,8 @@ pub struct LocalOptions {
     pub chunk_stdin: Option<Text>,
     /// The paths of the stored inputs.
     pub stored: Vec<PathBuf>,
+    /// Of those that are imported, the URL without its wildcards.
+    pub imported: BTreeMap<PathBuf, String>,
     /// The software that other jobs supply, which may have the program.
     pub built: Vec<JobMount>,
     /// False for jobs that get only what their options name.
@@ -175,6 +177,12 @@ pub fn listed(names: impl IntoIterator<Item = String>) -> String {
         0 => first.join(", "),
         count => format!("{} and {count} more", first.join(", ")),
     }
+}
+
+/// The parts of an argument, such as a script, that may be paths.
+pub(crate) fn paths_in(argument: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let words = argument.split(|byte| b" \t\n\"'`=,;|&<>()".contains(byte));
+    words.chain([argument])
 }
 
 /// Plans the files of a request whose own variables are settled, and adds the other variables.

@@ -13,7 +13,7 @@ use client::{
     Connection, JobDraft, LoadedTable, NotResumable, Resumption, SentFiles, first_difference,
 };
 use wire::job::{FILE_COLUMN, JobSpec, LINE_COLUMN, ObjectList};
-use wire::reads::Access;
+use wire::reads::{Access, COUNT_WORD, NUMBER_WORD};
 use wire::record::JobRecord;
 use wire::{ChunkState, ErrorCode, JobId};
 
@@ -24,8 +24,8 @@ use crate::transfer::Import;
 /// What is known of a job that resumes another, besides its definition.
 #[derive(Default)]
 pub struct Resuming {
-    /// Those of `$ZG_CHUNK` and `$ZG_CHUNK_COUNT` that its command or one of its programs mentions.
-    pub mentioned: Vec<Access>,
+    /// Where `$ZG_CHUNK` and `$ZG_CHUNK_COUNT` were found, for people.
+    pub mentioned: BTreeMap<Access, String>,
     /// The paths in the view of the local files that `--input` names for all chunks.
     pub named: Vec<PathBuf>,
 }
@@ -47,7 +47,7 @@ pub fn resumption(
     word: &str,
     draft: &JobDraft,
     table: &LoadedTable,
-    mentioned: &[Access],
+    mentioned: &BTreeMap<Access, String>,
 ) -> Result<Resumption, Failure> {
     let earlier = if word.is_empty() {
         newest(connection, draft)?
@@ -79,16 +79,27 @@ pub fn resumption(
 
     let numbers = numbers_of(&moved, &definition, draft);
     let have_moved = numbers.iter().any(|(before, now)| before != now);
-    let has_other_count = earlier.array.count() != draft.spec.array.count();
-    if has_other_count && !moved.is_empty() && mentioned.contains(&Access::ChunkCount) {
-        let count = earlier.array.count();
-        let why =
-            format!("it had {count} chunks, and the command or a script uses $ZG_CHUNK_COUNT");
-        return Err(refused(why).hint("Keep the number of chunks, or run all of them again"));
+    let cure = if draft.spec.cache.is_some() {
+        "Add new rows only at the end, or leave out --resume"
+    } else {
+        "Add new rows only at the end, or use --cache, which searches only the files that are read"
+    };
+
+    let count = earlier.array.count();
+    if let Some(place) = mentioned.get(&Access::ChunkCount)
+        && count != draft.spec.array.count()
+        && !moved.is_empty()
+    {
+        let why = format!("it had {count} chunks, and {place} may use $ZG_CHUNK_COUNT");
+        let cure =
+            "Keep the number of chunks. If that is a file which the job does not use, move it away";
+        return Err(refused(why).hint(cure));
     }
-    if have_moved && (mentioned.contains(&Access::ChunkNumber) || has_placeholder(draft)) {
-        let why = "its rows have other numbers now, and the command or a script uses those";
-        return Err(refused(why.into()).hint("Add new rows only at the end, or use --cache"));
+    let place = mentioned.get(&Access::ChunkNumber).map(String::as_str);
+    let place = place.or(has_placeholder(draft).then_some("an option"));
+    if let Some(place) = place.filter(|_| have_moved) {
+        let why = format!("its rows have other numbers now, and {place} may use those");
+        return Err(refused(why).hint(cure));
     }
     if let Some(chunk) = with_other_parent(connection, &definition, draft, &numbers)? {
         let why = format!("chunk {chunk} would get the results of another row than before");
@@ -129,16 +140,6 @@ pub fn warn_of_changes(
         changed.push("--output".into());
     }
 
-    // These are not searched for the words.
-    if spec.inputs.image.or(spec.inputs.stdin).is_some() || !spec.inputs.uses.is_empty() {
-        let numbers = numbers_of(moved, &earlier, new.draft);
-        if numbers.iter().any(|(before, now)| before != now) {
-            changed.push("$ZG_CHUNK".into());
-        } else if earlier.spec.array.count() != spec.array.count() {
-            changed.push("$ZG_CHUNK_COUNT".into());
-        }
-    }
-
     if !spec.project.chunk_inputs.is_empty() || !new.named.is_empty() {
         let before = connection.sent_files(&earlier)?;
         let objects = connection.object_list(&earlier)?;
@@ -157,7 +158,39 @@ pub fn warn_of_changes(
             "warning: the kept results were made before {first}{others} changed"
         ));
     }
+    warn_of_unsearched(notes, moved, &earlier, new.draft);
     Ok(())
+}
+
+/// Warns if the numbers have changed, and an input that only workers have might use them.
+fn warn_of_unsearched(
+    notes: &dyn Notes,
+    moved: &BTreeMap<u32, u32>,
+    earlier: &JobDraft,
+    new: &JobDraft,
+) {
+    let inputs = &new.spec.inputs;
+    let sources = [
+        (inputs.image.is_some(), "the image"),
+        (inputs.stdin.is_some(), "standard input"),
+        (!inputs.uses.is_empty(), "a URL or another job"),
+    ];
+    let Some((_, unsearched)) = sources.iter().find(|(is_used, _)| *is_used) else {
+        return;
+    };
+
+    let numbers = numbers_of(moved, earlier, new);
+    let variable = if numbers.iter().any(|(before, now)| before != now) {
+        NUMBER_WORD
+    } else if earlier.spec.array.count() != new.spec.array.count() {
+        COUNT_WORD
+    } else {
+        return;
+    };
+    notes.warn(&format!(
+        "warning: the kept results had another ${variable}. If a program from {unsearched} uses that, \
+         run all chunks again"
+    ));
 }
 
 /// The earlier and the new number of each kept chunk.

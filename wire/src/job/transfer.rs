@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::{ChunkInput, ChunkValues, JobSpec, STDIN_PATH, Substitute, TableRow, TemplateNames};
+use super::{
+    ChunkInput, ChunkValues, FILE_COLUMN, JobSpec, LINE_COLUMN, STDIN_PATH, Substitute, TableRow,
+    TemplateNames,
+};
 use crate::JobId;
 
 /// The input with the `ObjectList` of the URLs that single chunks get.
@@ -63,6 +66,8 @@ pub struct RowUrl {
     pub to: Vec<u8>,
     /// The column whose cell is the URL, if it is not put together.
     pub column: Option<String>,
+    /// The column whose cell is a URL and stands for its key, because this begins with it.
+    pub base: Option<String>,
 }
 
 /// What a transfer that writes results has to do.
@@ -155,29 +160,47 @@ impl ChunkInput {
             columns: columns.collect(),
             replace: values.replace,
         };
-        let has_cell = |column: &&str| values.row.cell(column) == Some(&word);
-        let column = match names.find(&self.path).first().map(|found| found.by) {
-            Some(Substitute::Cell(column, _)) => Some(column).filter(has_cell),
-            Some(Substitute::Replaced) => names.columns.iter().copied().find(has_cell),
+        let first = names.find(&self.path).into_iter().next();
+        let base = match first.filter(|it| it.range.start == 0).map(|it| it.by) {
+            Some(Substitute::Cell(column, _)) => Some(column),
+            Some(Substitute::Replaced) => [LINE_COLUMN, FILE_COLUMN]
+                .into_iter()
+                .find(|column| values.row.cell(column).is_some()),
             Some(Substitute::Literal(_)) | None => None,
         };
+        let base = base.filter(|column| values.row.cell(column).is_some_and(is_url));
+        let column = base.filter(|column| values.row.cell(column) == Some(&word));
 
         let row = &values.row.with_keys();
+        let with_keys = ChunkValues { row, ..*values };
         let to = match &self.to {
-            Some(to) => ChunkValues { row, ..*values }.argument(to),
-            None if column.is_some() => key_of_url(&url).into(),
-            None => {
-                // A wildcard in a cell is part of a name.
-                let typed = String::from_utf8_lossy(&self.path);
-                let above = values.argument(above_wildcards(&typed).as_bytes());
-                name_of_url(&String::from_utf8_lossy(&above)).into()
+            Some(to) => with_keys.argument(to),
+            None if base.is_some() => {
+                let path = self.literal_part(&url, &with_keys);
+                path.strip_prefix("./").unwrap_or(&path).into()
             }
+            None => name_of_url(&self.literal_part(&url, values)).into(),
         };
         Some(RowUrl {
             url,
             to,
             column: column.map(str::to_owned),
+            base: base.filter(|_| self.to.is_none()).map(str::to_owned),
         })
+    }
+
+    /// This input with its values, or the directory above its first wildcard if `url` is a pattern.
+    /// A wildcard in a cell is part of a name.
+    pub fn literal_part(&self, url: &str, values: &ChunkValues<'_>) -> String {
+        let wildcard = self.path.iter().position(|byte| b"*?".contains(byte));
+        let wildcard = wildcard.filter(|_| !url.starts_with("http"));
+
+        let head = values.argument(&self.path[..wildcard.unwrap_or(self.path.len())]);
+        let head = String::from_utf8_lossy(&head);
+        match wildcard {
+            Some(_) => head.rsplit_once('/').map_or("", |(it, _)| it).to_owned(),
+            None => head.into_owned(),
+        }
     }
 }
 
@@ -191,19 +214,23 @@ impl TableRow {
         row
     }
 
-    /// Replaces each cell that is one of these URLs by the path of its objects. `directory` has the
-    /// inputs, unless the program runs in it.
+    /// Replaces each cell that is one of these URLs, or their beginning, by its path. `directory` has
+    /// the inputs, unless the program runs in it.
     pub fn replace_urls(&mut self, urls: &[RowUrl], directory: Option<&[u8]>) {
         for (column, cell) in &mut self.0 {
             let mut own = urls.iter().filter(|it| it.column.as_ref() == Some(column));
-            let Some(RowUrl { to, .. }) = own.find(|it| it.to != STDIN_PATH) else {
-                continue;
+            let to = match own.find(|it| it.to != STDIN_PATH) {
+                Some(url) => url.to.clone(),
+                None if urls.iter().any(|it| it.base.as_ref() == Some(column)) => {
+                    key_of_url(&String::from_utf8_lossy(cell)).into()
+                }
+                None => continue,
             };
 
             // A name that begins with a dash would be taken for an option.
             *cell = match directory.or(to.starts_with(b"-").then_some(b".")) {
-                Some(directory) => [directory, b"/", to].concat(),
-                None => to.clone(),
+                Some(directory) => [directory, b"/", &to].concat(),
+                None => to,
             };
         }
     }
@@ -298,13 +325,27 @@ mod tests {
             "s3://b/three/{s}.fq",
             "s3://b/{s}/*.fq",
             "local/{s}",
+            "{r1}.fai",
+            "{r1.dir}/b.fq",
+            "{r1}.*",
         ];
         let urls = Vec::from_iter(inputs.iter().filter_map(|path| {
             let path = path.as_bytes().to_vec();
             ChunkInput { path, to: None }.url_of(&values)
         }));
         let paths = Vec::from_iter(urls.iter().map(|it| crate::bytes_text(&it.to)));
-        assert_eq!(paths, ["one/a?.fq", "-2/a.fq", "x.fq", "x"]);
+        assert_eq!(
+            paths,
+            [
+                "one/a?.fq",
+                "-2/a.fq",
+                "x.fq",
+                "x",
+                "one/a?.fq.fai",
+                "one/b.fq",
+                "one"
+            ]
+        );
 
         row.replace_urls(&urls, None);
         assert_eq!(row.name(), b"r1=one/a?.fq r2=./-2/a.fq s=x");

@@ -86,7 +86,7 @@ impl ResultDirectoryNames {
             if let Err(error) = check_path(&directory) {
                 let number = self.array.number(index);
                 return refused(format!(
-                    "chunk {number} gets no directory for its results: {error}"
+                    "the directory for the results of chunk {number} is refused: {error}"
                 ));
             }
             let earlier = chunks.insert(as_path(&directory).to_owned(), index);

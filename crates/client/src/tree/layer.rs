@@ -6,7 +6,7 @@
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use content::{SEARCHED_HEAD_SIZE, SearchedFile};
 use rustix::fs::{Access, Mode, OFlags, access};
@@ -127,37 +127,58 @@ impl FileSet {
         has_changed
     }
 
-    /// True if a stored program mentions this variable. With `all`, other small files count too.
-    pub fn mentions(&mut self, variable: wire::reads::Access, all: bool) -> bool {
-        let mut is_found = false;
-        self.root.for_each_stored(&mut |file| {
+    /// The first program that mentions this variable. With `all`, other small files count too if they
+    /// are stored, except for documentation.
+    pub fn mentions(&mut self, variable: wire::reads::Access, all: bool) -> Option<PathBuf> {
+        let mut found = None;
+        self.root.for_each_file(&mut |file| {
             let searched = SearchedFile {
                 path: file.path.as_os_str().as_bytes(),
                 is_executable: file.mode & 0o100 != 0,
             };
             let is_of_git = file.path.iter().any(|name| name == ".git");
-            let is_searched = searched.is_program() || all && file.length <= PACKED_SIZE_MAX;
+            let is_documentation = file
+                .path
+                .extension()
+                .is_some_and(|it| it == "md" || it == "rst");
+            let is_searched = match file.state {
+                EntryState::Present if all && file.length <= PACKED_SIZE_MAX => !is_documentation,
+                EntryState::Present | EntryState::Pending => searched.is_program(),
+                _ => false,
+            };
 
-            if !is_found && !is_of_git && is_searched {
-                let found = searched.variables(File::open(&file.path), SEARCHED_HEAD_SIZE);
-                is_found = found.contains(&variable);
+            if found.is_none()
+                && is_searched
+                && !is_of_git
+                && let Ok((content, _)) = open(&file.path)
+                && searched
+                    .variables(Ok(content), SEARCHED_HEAD_SIZE)
+                    .contains(&variable)
+            {
+                found = Some(file.path.clone());
             }
         });
-        is_found
+        found
     }
 }
 
 impl SetDirectory {
-    fn for_each_stored(&mut self, visit: &mut dyn FnMut(&mut SetFile)) {
+    fn for_each_file(&mut self, visit: &mut dyn FnMut(&mut SetFile)) {
         for entry in self.children.values_mut() {
             match entry {
-                SetEntry::Directory(directory) => directory.for_each_stored(visit),
-                SetEntry::File(file) if file.state == EntryState::Present && file.length > 0 => {
-                    visit(file);
-                }
+                SetEntry::Directory(directory) => directory.for_each_file(visit),
+                SetEntry::File(file) if file.length > 0 => visit(file),
                 SetEntry::File(_) | SetEntry::Link { .. } => {}
             }
         }
+    }
+
+    fn for_each_stored(&mut self, visit: &mut dyn FnMut(&mut SetFile)) {
+        self.for_each_file(&mut |file| {
+            if file.state == EntryState::Present {
+                visit(file);
+            }
+        });
     }
 }
 

@@ -20,12 +20,14 @@ use crate::table::LocalRows;
 use crate::transfer::{self, Transfers};
 
 impl DraftBuilder<'_> {
-    /// Replaces each URL that all chunks share by the results of a job that imports it.
+    /// Replaces each URL that all chunks share by the results of a job that imports it. Returns
+    /// `LocalOptions::imported`.
     pub(super) fn import_urls(
         &mut self,
         request: &mut JobRequest,
         rows: &LocalRows,
-    ) -> Result<(), Failure> {
+    ) -> Result<BTreeMap<PathBuf, String>, Failure> {
+        let mut imported = BTreeMap::new();
         for position in 0..request.input.len() {
             let word = &request.input[position];
             if !is_url(&word.0) || rows.names().is_in(&word.0) {
@@ -38,6 +40,8 @@ impl DraftBuilder<'_> {
                 word,
                 &mut self.referents,
             )?;
+
+            imported.insert(import.to.clone(), import.source.clone());
 
             // Jobs of a graph that name the same URL in the same way share its import.
             let same = self
@@ -54,7 +58,7 @@ impl DraftBuilder<'_> {
                 self.imports.push(import);
             }
         }
-        Ok(())
+        Ok(imported)
     }
 
     /// Lists the URLs that single chunks get, and adds their objects and their stores to the job.

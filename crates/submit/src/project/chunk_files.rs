@@ -62,7 +62,7 @@ impl ChunkFiles {
                 };
 
                 found.add_url(&url)?;
-                if has_view && url.column.is_some() && input.to.is_none() {
+                if has_view && url.base.is_some() {
                     check_named_file(request, values, &url, here)?;
                 }
                 placed.push(PlacedSource {
@@ -71,7 +71,7 @@ impl ChunkFiles {
                         .to
                         .as_ref()
                         .map_or(Placing::Derived, |_| Placing::Typed),
-                    source: url.url,
+                    source: input.literal_part(&url.url, values),
                 });
             }
             shared.check(&placed, here)
@@ -79,7 +79,12 @@ impl ChunkFiles {
         Ok(Self { inputs, ..found })
     }
 
-    fn add_url(&mut self, RowUrl { url, to, column }: &RowUrl) -> Result<(), Failure> {
+    fn add_url(
+        &mut self,
+        RowUrl {
+            url, to, column, ..
+        }: &RowUrl,
+    ) -> Result<(), Failure> {
         if column.is_none() && url.starts_with("http") && url.contains('#') {
             let message = format!("the server would not get the end of {url}");
             return Err(Failure::usage(message).hint("Write # as %23"));

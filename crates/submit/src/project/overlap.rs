@@ -9,12 +9,9 @@ use std::path::{Path, PathBuf};
 
 use client::JobRequest;
 use client::report::Failure;
-use wire::job::{ChunkValues, RowUrl, as_path, is_url, without_dots};
+use wire::job::{ChunkValues, RowUrl, as_path};
 
-use super::{Here, LocalOptions};
-
-/// What separates the paths in an argument, such as a script.
-const SEPARATORS: &[u8] = b" \t\n\"'`=,;|&<>()";
+use super::{Here, LocalOptions, paths_in};
 
 /// How an input has got its path.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,7 +25,7 @@ pub(super) enum Placing {
 }
 
 pub(super) struct PlacedSource {
-    /// A URL, or an absolute path.
+    /// A URL without wildcards, or an absolute path.
     pub source: String,
     /// Absolute, as if the working directory were the current one.
     pub to: PathBuf,
@@ -51,13 +48,16 @@ impl PlacedSource {
 
     /// True if this input lies at or below the path of `upper`, and one would hide the other.
     fn collides_with(&self, upper: &Self) -> bool {
-        let are_own = self.placing == Placing::Own && upper.placing == Placing::Own;
-        if are_own || self.source == upper.source || !self.to.starts_with(&upper.to) {
+        let Ok(inner) = self.to.strip_prefix(&upper.to) else {
+            return false;
+        };
+        let is_part = Path::new(&upper.source).join(inner) == Path::new(&self.source);
+        if is_part {
             return false;
         }
 
         match (self.placing, upper.placing) {
-            _ if self.to == upper.to || is_url(upper.source.as_bytes()) => true,
+            _ if self.to == upper.to => true,
             (Placing::Typed, _) => false,
             (Placing::Own | Placing::Derived, Placing::Own) => self.to.exists(),
             (Placing::Own | Placing::Derived, Placing::Typed | Placing::Derived) => true,
@@ -68,7 +68,11 @@ impl PlacedSource {
 impl SharedInputs {
     pub(super) fn new(options: &LocalOptions, here: &Here, has_view: bool) -> Self {
         let stored = options.stored.iter().map(|to| PlacedSource {
-            source: "an input of all chunks".into(),
+            source: options
+                .imported
+                .get(to)
+                .map_or("an input of all chunks", String::as_str)
+                .into(),
             to: here.absolute(to),
             placing: Placing::Derived,
         });
@@ -123,13 +127,10 @@ pub(super) fn check_named_file(
     let mut texts = Vec::from_iter(arguments.map(|word| values.argument(&word.0)));
     texts.extend(values.row.0.iter().map(|(_, cell)| cell.clone()));
 
-    for text in &texts {
-        let words = text.split(|byte| SEPARATORS.contains(byte));
-        let mut paths = words.chain([&text[..]]).map(as_path);
-        if paths.any(|path| without_dots(&here.path.join(path)) == hidden) {
-            let local = hidden.display().to_string();
-            return Err(collision(&url.url, &local, as_path(&url.to)));
-        }
+    let mut paths = texts.iter().flat_map(|text| paths_in(text));
+    if paths.any(|path| here.absolute(as_path(path)) == hidden) {
+        let local = hidden.display().to_string();
+        return Err(collision(&url.url, &local, as_path(&url.to)));
     }
     Ok(())
 }

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use std::path::PathBuf;
+
 use client::quantity::size_text;
 use client::report::{Failure, Notes};
 use client::request::{
@@ -24,6 +26,9 @@ pub struct Import {
     pub draft: JobDraft,
     /// The value of `input` with which another job gets the objects.
     pub input: Text,
+    /// The URL without its wildcards, and the path at which that job finds it.
+    pub source: String,
+    pub to: PathBuf,
     /// The URL and its size, for people.
     pub summary: String,
 }
@@ -45,7 +50,8 @@ impl Transfers {
         let request = self.import_request(connection, url, &objects, is_single)?;
         let draft = connection.draft(&request, referents)?;
 
-        let name = name_of_url(if is_single { url } else { above_wildcards(url) });
+        let source = if is_single { url } else { above_wildcards(url) };
+        let name = name_of_url(source);
         let to = match target {
             Some(directory) if is_single && directory.ends_with('/') => {
                 format!("{directory}{name}")
@@ -75,6 +81,8 @@ impl Transfers {
         };
         Ok(Import {
             input: format!("job:{}{results}:{to}", draft.job).into(),
+            source: source.to_owned(),
+            to: to.into(),
             draft,
             summary,
         })

@@ -80,9 +80,14 @@ pub(crate) fn record_of(
 
     let size: usize = reads.iter().map(|it| it.path.len() + READ_SIZE).sum();
     let has_lost_trace = trace.is_none() && run.staged.mounted_view().is_some();
-    if size > RECORD_SIZE_MAX / 2 || has_lost_trace {
+    if size > RECORD_SIZE_MAX / 2 || has_lost_trace || run.has_previous {
+        let access = if run.has_previous {
+            Access::EarlierAttempt
+        } else {
+            Access::Tree
+        };
         reads = vec![Read {
-            access: Access::Tree,
+            access,
             path: b"/".into(),
             found: None,
         }];
@@ -167,7 +172,7 @@ impl<'a> RunReads<'a> {
             Access::ChunkCount => key.add("count", &[&self.run.job.chunk_count.to_le_bytes()]),
             Access::Entry | Access::Attributes => self.add_entry(&mut key, access, path)?,
             Access::Listing | Access::Tree => return self.found_in_directory(access, path),
-            Access::Machine | Access::Dropped => return None,
+            Access::Machine | Access::Dropped | Access::EarlierAttempt => return None,
         }
         Some(key.finish())
     }
@@ -299,7 +304,8 @@ impl<'a> RunReads<'a> {
                 | Access::Listing
                 | Access::ChunkNumber
                 | Access::ChunkCount
-                | Access::Dropped => {}
+                | Access::Dropped
+                | Access::EarlierAttempt => {}
             }
         }
 

@@ -271,6 +271,10 @@ impl JobComparison {
                 let why = "a full storage node had dropped their earlier results";
                 return (RunReason::Other(why.into()), None);
             }
+            Access::EarlierAttempt => {
+                let why = "their earlier results were made with the files of a previous attempt";
+                return (RunReason::Other(why.into()), None);
+            }
             _ if read.found.is_none() => (RunReason::Unknown, shown),
             Access::Entry | Access::Attributes => match (exists_in(before), exists_in(now)) {
                 (false, true) => (RunReason::New, shown),
