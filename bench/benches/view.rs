@@ -1,7 +1,8 @@
-//! What does a view cost a job that is repeated?
+//! What do a view and `--cache` cost a job that is repeated?
 //!
 //! Both sides run the same command in a project of many small files, which is stored already. The
-//! baseline has no view, and gets the project as a plain input, as jobs of release 0.1 did.
+//! baseline has no view, and gets the project as a plain input, as jobs of release 0.1 did. The
+//! baseline of `--cache` is the same job without it.
 
 use std::fs;
 use std::path::Path;
@@ -37,28 +38,48 @@ fn main() {
     }
     let cluster = BenchCluster::start(&["--phase", "1", "--workers", "1"]);
 
-    println!("| | plain input | view | ratio |\n|---|---|---|---|");
+    let with_view: &[&str] = &[];
+    for (baseline, candidate) in [
+        (
+            ("plain input", &["--no-input", "--input=."][..]),
+            ("view", with_view),
+        ),
+        (("no cache", with_view), ("all run", &["--cache=refresh"])),
+        (("no cache", with_view), ("all are reused", &["--cache"])),
+    ] {
+        println!(
+            "\n| | {} | {} | ratio |\n|---|---|---|---|",
+            baseline.0, candidate.0
+        );
+        compare(&cluster, &project, baseline.1, candidate.1);
+    }
+}
+
+/// Prints a row for each kind of job, which runs with both sets of options.
+fn compare(cluster: &BenchCluster, project: &Path, baseline: &[&str], candidate: &[&str]) {
     for (title, chunks, command) in [
         ("one chunk", 1, READS),
         ("500 chunks that read a file", CHUNKS, READS),
         ("500 chunks that write one", CHUNKS, WRITES),
     ] {
         let array = format!("--array=1-{chunks}");
-        let plain = || {
+        let run_with = |options: &[&str]| {
             run(
-                &cluster,
-                &project,
-                &[&array, "--no-input", "--input=."],
+                cluster,
+                project,
+                &[&[&array[..]], options].concat(),
                 command,
             )
         };
-        let view = || run(&cluster, &project, &[&array], command);
-        plain();
-        view();
+        run_with(baseline);
+        run_with(candidate);
 
-        let pair = Pair::measure(plain, view);
-        let [plain, view] = [pair.baseline, pair.candidate].map(|time| time.as_secs_f64() * 1e3);
+        let pair = Pair::measure(|| run_with(baseline), || run_with(candidate));
+        let times = [pair.baseline, pair.candidate].map(|time| time.as_secs_f64() * 1e3);
         let ratio = pair.speed_ratio();
-        println!("| {title} | {plain:.0} ms | {view:.0} ms | {ratio:.2} |");
+        println!(
+            "| {title} | {:.0} ms | {:.0} ms | {ratio:.2} |",
+            times[0], times[1]
+        );
     }
 }
