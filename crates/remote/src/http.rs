@@ -1,5 +1,5 @@
-//! The requests that `object_store` cannot make: downloads whose length is not known, and listings
-//! of S3 with keys that it would refuse.
+//! The requests that `object_store` cannot make: downloads whose length is not known or whose
+//! redirects matter, and listings of S3 with keys that it would refuse.
 
 use object_store::ClientOptions;
 use object_store::aws::{AwsAuthorizer, AwsCredential};

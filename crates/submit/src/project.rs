@@ -3,7 +3,7 @@
 //! stores the result.
 
 mod chunk_files;
-mod command_paths;
+pub(crate) mod command_paths;
 mod overlap;
 mod plain;
 mod variables;
@@ -23,6 +23,7 @@ use wire::view::Copying;
 
 use crate::local::{LocalInput, absolute_pattern};
 use crate::table::LocalRows;
+use crate::transfer::ImportedUrl;
 use crate::view::{self, UserRules};
 use chunk_files::ChunkFiles;
 pub(crate) use chunk_files::chunk_directories;
@@ -66,8 +67,8 @@ pub struct LocalOptions {
     pub chunk_stdin: Option<Text>,
     /// The paths of the stored inputs.
     pub stored: Vec<PathBuf>,
-    /// Of those that are imported, the URL without its wildcards.
-    pub imported: BTreeMap<PathBuf, String>,
+    /// Those of them that come from a URL.
+    pub imported: Vec<ImportedUrl>,
     /// The software that other jobs supply, which may have the program.
     pub built: Vec<JobMount>,
     /// False for jobs that get only what their options name.
@@ -177,12 +178,6 @@ pub fn listed(names: impl IntoIterator<Item = String>) -> String {
         0 => first.join(", "),
         count => format!("{} and {count} more", first.join(", ")),
     }
-}
-
-/// The parts of an argument, such as a script, that may be paths.
-pub(crate) fn paths_in(argument: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let words = argument.split(|byte| b" \t\n\"'`=,;|&<>()".contains(byte));
-    words.chain([argument])
 }
 
 /// Plans the files of a request whose own variables are settled, and adds the other variables.

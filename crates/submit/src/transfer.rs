@@ -27,8 +27,8 @@ mod url;
 mod write;
 
 pub use aws::AwsProfile;
-pub use import::Import;
 pub(crate) use import::check_paths;
+pub use import::{Import, ImportedUrl};
 pub use url::check_destination;
 pub(crate) use url::{checked_source, split_target};
 pub use write::ResultUrl;

@@ -17,17 +17,16 @@ use crate::project::LocalOptions;
 use crate::results;
 use crate::results::PlacedInput;
 use crate::table::LocalRows;
-use crate::transfer::{self, Transfers};
+use crate::transfer::{self, ImportedUrl, Transfers};
 
 impl DraftBuilder<'_> {
-    /// Replaces each URL that all chunks share by the results of a job that imports it. Returns
-    /// `LocalOptions::imported`.
+    /// Replaces each URL that all chunks share by the results of a job that imports it.
     pub(super) fn import_urls(
         &mut self,
         request: &mut JobRequest,
         rows: &LocalRows,
-    ) -> Result<BTreeMap<PathBuf, String>, Failure> {
-        let mut imported = BTreeMap::new();
+    ) -> Result<Vec<ImportedUrl>, Failure> {
+        let mut imported = Vec::new();
         for position in 0..request.input.len() {
             let word = &request.input[position];
             if !is_url(&word.0) || rows.names().is_in(&word.0) {
@@ -40,8 +39,7 @@ impl DraftBuilder<'_> {
                 word,
                 &mut self.referents,
             )?;
-
-            imported.insert(import.to.clone(), import.source.clone());
+            imported.push(import.imported.clone());
 
             // Jobs of a graph that name the same URL in the same way share its import.
             let same = self

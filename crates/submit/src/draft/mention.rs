@@ -10,7 +10,8 @@ use wire::job::{CHUNK_FILES_PATH, as_path};
 use wire::reads::{Access, COUNT_WORD, NUMBER_WORD};
 use wire::view::{LAYERS_PATH, ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
 
-use crate::project::{PlannedTree, ProjectPlan, paths_in};
+use crate::project::command_paths::words;
+use crate::project::{PlannedTree, ProjectPlan};
 
 /// What is searched besides the command. Each includes those before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,9 +44,9 @@ pub(super) fn find(
 
     // A file that the command names may be a program, whatever its name and size.
     if scope == Scope::View {
-        let mut paths = arguments.flat_map(|it| paths_in(&it.0));
+        let mut paths = arguments.flat_map(|it| words(&it.0));
         if let Some(path) = paths.find(|path| is_in_file(path, variable)) {
-            return Some(as_path(path).to_owned());
+            return Some(as_path(&path).to_owned());
         }
     }
 

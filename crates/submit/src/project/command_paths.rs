@@ -178,7 +178,7 @@ impl CommandPaths {
 
 /// The parts of an argument that may be paths: all of it, what follows `=` or an option such as
 /// `-I`, quoted texts, and the words of a shell.
-fn words(argument: &[u8]) -> BTreeSet<Vec<u8>> {
+pub(crate) fn words(argument: &[u8]) -> BTreeSet<Vec<u8>> {
     const ESCAPED_SPACE: &[u8] = b"\0";
     let joined = replace(argument, br"\ ", ESCAPED_SPACE);
     let mut words = BTreeSet::from([argument]);

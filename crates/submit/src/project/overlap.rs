@@ -11,7 +11,8 @@ use client::JobRequest;
 use client::report::Failure;
 use wire::job::{ChunkValues, RowUrl, as_path};
 
-use super::{Here, LocalOptions, paths_in};
+use super::command_paths::words;
+use super::{Here, LocalOptions};
 
 /// How an input has got its path.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,29 +68,28 @@ impl PlacedSource {
 
 impl SharedInputs {
     pub(super) fn new(options: &LocalOptions, here: &Here, has_view: bool) -> Self {
-        let stored = options.stored.iter().map(|to| PlacedSource {
-            source: options
-                .imported
-                .get(to)
-                .map_or("an input of all chunks", String::as_str)
-                .into(),
-            to: here.absolute(to),
-            placing: Placing::Derived,
-        });
-
-        let local = options.inputs.iter().map(|input| {
-            let own = PlacedSource::of_file(&input.path, None, here);
-            let stays = own.to == here.path || has_view && own.to.starts_with(&here.path);
-            if input.is_unplaced && stays {
-                own
-            } else {
-                PlacedSource::of_file(&input.path, Some(&input.to), here)
-            }
-        });
-
+        let mut inputs = Vec::new();
+        for to in &options.stored {
+            let imported = options.imported.iter().find(|it| it.to == *to);
+            inputs.push(PlacedSource {
+                source: imported
+                    .map_or("an input of all chunks", |it| &it.url)
+                    .into(),
+                to: here.absolute(to),
+                placing: Placing::Derived,
+            });
+        }
         // A stored folder is no input of its own.
-        let all = stored.filter(|it| it.to != here.path).chain(local);
-        Self(all.map(|input| (input.to.clone(), input)).collect())
+        inputs.retain(|input| input.to != here.path);
+
+        for input in &options.inputs {
+            let own = here.absolute(&input.path);
+            let stays = own == here.path || has_view && own.starts_with(&here.path);
+            let to = Some(&*input.to).filter(|_| !(input.is_unplaced && stays));
+            inputs.push(PlacedSource::of_file(&input.path, to, here));
+        }
+
+        Self(inputs.into_iter().map(|it| (it.to.clone(), it)).collect())
     }
 
     /// Checks the inputs of one chunk against each other, and against these.
@@ -127,8 +127,8 @@ pub(super) fn check_named_file(
     let mut texts = Vec::from_iter(arguments.map(|word| values.argument(&word.0)));
     texts.extend(values.row.0.iter().map(|(_, cell)| cell.clone()));
 
-    let mut paths = texts.iter().flat_map(|text| paths_in(text));
-    if paths.any(|path| here.absolute(as_path(path)) == hidden) {
+    let mut paths = texts.iter().flat_map(|text| words(text));
+    if paths.any(|path| here.absolute(as_path(&path)) == hidden) {
         let local = hidden.display().to_string();
         return Err(collision(&url.url, &local, as_path(&url.to)));
     }

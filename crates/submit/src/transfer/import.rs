@@ -1,9 +1,7 @@
 //! `--input URL`: a cached job that copies objects into the cluster's storage.
 
 use std::collections::BTreeSet;
-use std::path::Path;
-
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use client::quantity::size_text;
 use client::report::{Failure, Notes};
@@ -26,11 +24,18 @@ pub struct Import {
     pub draft: JobDraft,
     /// The value of `input` with which another job gets the objects.
     pub input: Text,
-    /// The URL without its wildcards, and the path at which that job finds it.
-    pub source: String,
-    pub to: PathBuf,
+    pub imported: ImportedUrl,
     /// The URL and its size, for people.
     pub summary: String,
+}
+
+/// Where the job that asked for an import finds its objects.
+#[derive(Clone)]
+pub struct ImportedUrl {
+    /// Without its wildcards.
+    pub url: String,
+    /// In the working directory.
+    pub to: PathBuf,
 }
 
 impl Transfers {
@@ -81,8 +86,10 @@ impl Transfers {
         };
         Ok(Import {
             input: format!("job:{}{results}:{to}", draft.job).into(),
-            source: source.to_owned(),
-            to: to.into(),
+            imported: ImportedUrl {
+                url: source.to_owned(),
+                to: to.into(),
+            },
             draft,
             summary,
         })

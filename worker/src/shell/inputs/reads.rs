@@ -16,7 +16,7 @@ use wire::{EntryKind, FileAddress, Hash};
 
 use super::keys::KeyHasher;
 use super::mentions::RangeReader;
-use super::reuse::CachedJob;
+use super::reuse::{CacheMiss, CachedJob};
 use super::view::StagedView;
 use crate::listing::StoredReader;
 use crate::lock;
@@ -58,40 +58,16 @@ pub(crate) fn record_of(
 ) -> Option<ReadRecord> {
     let miss = run.miss.as_ref()?;
     let cached = run.staged.cached.as_ref()?;
-    let view = RunReads::new(run, cached, trace.map(|it| it.view.clone()));
 
-    let everything = UsedPaths::from([(Access::Tree, "/".into())]);
-    let used = trace.map_or(&everything, |it| &it.used);
-    let mut reads = miss.named.clone();
-    for (access, path) in used {
-        reads.extend(view.read(*access, path));
-    }
-    reads.extend(view.variable_reads(&reads, stored));
-    for (access, path) in miss.mentions.clone() {
-        let found = view.found(access, as_path(&path));
-        reads.push(Read {
-            access,
-            path,
-            found,
-        });
-    }
-    reads.sort();
-    reads.dedup();
-
-    let size: usize = reads.iter().map(|it| it.path.len() + READ_SIZE).sum();
     let has_lost_trace = trace.is_none() && run.staged.mounted_view().is_some();
-    if size > RECORD_SIZE_MAX / 2 || has_lost_trace || run.has_previous {
-        let access = if run.has_previous {
-            Access::EarlierAttempt
-        } else {
-            Access::Tree
-        };
-        reads = vec![Read {
-            access,
-            path: b"/".into(),
-            found: None,
-        }];
-    }
+    let reads = if run.has_previous {
+        unknown_reads(Access::EarlierAttempt)
+    } else if has_lost_trace {
+        unknown_reads(Access::Tree)
+    } else {
+        let view = RunReads::new(run, cached, trace.map(|it| it.view.clone()));
+        view.all_reads(miss, trace, stored)
+    };
 
     let cache = run.job.spec.cache.as_ref();
     Some(ReadRecord {
@@ -101,6 +77,15 @@ pub(crate) fn record_of(
         is_refresh: cache.is_some_and(|it| it.is_refresh()),
         ..ReadRecord::default()
     })
+}
+
+/// Reads that no later run equals.
+fn unknown_reads(access: Access) -> Vec<Read> {
+    vec![Read {
+        access,
+        path: b"/".into(),
+        found: None,
+    }]
 }
 
 impl<'a> RunReads<'a> {
@@ -116,6 +101,38 @@ impl<'a> RunReads<'a> {
             memory: &cached.memory,
             views: staged.map(|it| (it, answered.unwrap_or_else(|| it.view.clone()))),
         }
+    }
+
+    /// What a run that has ended has read, sorted.
+    fn all_reads(
+        &self,
+        miss: &CacheMiss,
+        trace: Option<&ViewTrace>,
+        stored: &StoredReader<'_>,
+    ) -> Vec<Read> {
+        let everything = UsedPaths::from([(Access::Tree, "/".into())]);
+        let mut reads = miss.named.clone();
+        for (access, path) in trace.map_or(&everything, |it| &it.used) {
+            reads.extend(self.read(*access, path));
+        }
+
+        reads.extend(self.variable_reads(&reads, stored));
+        for (access, path) in miss.mentions.clone() {
+            let found = self.found(access, as_path(&path));
+            reads.push(Read {
+                access,
+                path,
+                found,
+            });
+        }
+        reads.sort();
+        reads.dedup();
+
+        let size: usize = reads.iter().map(|it| it.path.len() + READ_SIZE).sum();
+        if size > RECORD_SIZE_MAX / 2 {
+            return unknown_reads(Access::Tree);
+        }
+        reads
     }
 
     /// The first of an earlier run's reads that would find something else now. `named` are the paths
