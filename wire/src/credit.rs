@@ -20,6 +20,8 @@ pub const PREFETCHED_MAX: u64 = 4096;
 pub const CREDIT_CHUNKS_MAX: u32 = 2 * PREFETCHED_MAX as u32;
 /// Maximum number of programs that run on one worker.
 pub const SLOTS_MAX: u32 = 4096;
+/// Number of slots per CPU. More than one, because a chunk may need only a fraction of a CPU.
+pub const SLOTS_PER_CPU: u64 = 32;
 
 /// All times are on the worker's monotonic clock; see `CreditReport::clock`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]

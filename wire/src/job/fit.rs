@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{JobSpec, Requirements};
-use crate::credit::ChunkNeed;
+use crate::credit::{ChunkNeed, SLOTS_PER_CPU};
 use crate::record::{NodeRecord, WorkerOffer};
 use crate::resources::{NamedAmounts, ResourceName, WHOLE, exact_size_text, thousandths_text};
 use crate::view::Copying;
@@ -123,20 +123,9 @@ impl JobShape {
         }
     }
 
-    /// The thousandths of CPUs that a paid chunk counts as on a worker of this kind. If it reserves
-    /// a larger part of the memory than of the CPUs, it keeps that part of the CPUs from other
-    /// work.
+    /// See `WorkerKind::billed_cpus`.
     pub fn billed_cpus_on(&self, kind: &WorkerKind) -> u64 {
-        let Resources {
-            cpus_milli, memory, ..
-        } = kind.total;
-        let reserved = if self.requirements.is_exclusive {
-            memory.max(1)
-        } else {
-            self.memory.unwrap_or(0).min(memory)
-        };
-        let of_memory = u128::from(cpus_milli) * u128::from(reserved) / u128::from(memory.max(1));
-        self.cpus_milli.max(of_memory as u64)
+        kind.billed_cpus(&self.need_on(kind, AccountId::First).resources)
     }
 
     /// What a chunk holds on a worker of this kind.
@@ -177,6 +166,27 @@ impl WorkerKind {
             copies_views: offer.copies_views,
             default_memory: offer.default_memory,
         }
+    }
+
+    /// The thousandths of CPUs that a chunk which holds `held` counts as, for limits, budgets and
+    /// funds. If it holds a larger part of the memory or of the slots than of the CPUs, it keeps
+    /// that part of the CPUs from other work. The default memory counts as at most one CPU.
+    pub fn billed_cpus(&self, held: &Resources) -> u64 {
+        // A checkup holds nothing.
+        if held.cpus_milli == 0 {
+            return 0;
+        }
+
+        let total = &self.total;
+        let memory = u128::from(held.memory.min(total.memory));
+        let mut of_memory =
+            (u128::from(total.cpus_milli) * memory / u128::from(total.memory.max(1))) as u64;
+        if held.memory <= self.default_memory {
+            of_memory = of_memory.min(WHOLE);
+        }
+
+        let of_slots = WHOLE / SLOTS_PER_CPU;
+        held.cpus_milli.max(of_memory).max(of_slots)
     }
 
     /// True if the labels satisfy a rule of `Requirements::labels`.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use wire::credit::{ChunkNeed, SLOTS_MAX, WorkerRoom};
+use wire::credit::{ChunkNeed, SLOTS_MAX, SLOTS_PER_CPU, WorkerRoom};
 use wire::record::RunLoad;
 use wire::result::ChunkResult;
 use wire::{ChunkRange, Duration, Instant, JobId, Resources};
@@ -11,9 +11,6 @@ use super::event::{Disturbance, KeyedRun, SlotIndex};
 use super::queue::Origin;
 use super::retry::{FailedStarts, Retry};
 
-/// Maximum number of slots per CPU. More than one, because a chunk may need only a fraction of a
-/// CPU.
-const SLOTS_PER_CPU_MAX: u64 = 32;
 /// Memory in use is rounded up to a multiple of this, so that the credit seldom changes with it.
 const MEMORY_STEP: u64 = 16 << 20;
 
@@ -107,7 +104,7 @@ pub(super) struct Slots {
 
 impl Slots {
     pub(super) fn new(total: &Resources) -> Self {
-        let slots = (total.cpus_milli / 1000 * SLOTS_PER_CPU_MAX).min(SLOTS_MAX.into()) as u32;
+        let slots = (total.cpus_milli / 1000 * SLOTS_PER_CPU).min(SLOTS_MAX.into()) as u32;
         Self {
             runs: Vec::new(),
             had_limit: Vec::new(),
