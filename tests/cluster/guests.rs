@@ -161,6 +161,28 @@ fn an_allocator_starts_workers_for_waiting_jobs_and_survives_its_death() {
 }
 
 #[test]
+fn an_allocator_with_gpus_counts_only_jobs_with_gpus() {
+    let dev = with_short_guest_timeout();
+    // No worker ever comes, so the demand stays.
+    let allocator = start_allocator(&dev, &["--gpus", "1", "--program", "/nowhere/zg"]);
+    let mut ann = crate::support::connect(&dev.cluster.join("users/ann"));
+    let name = ann.allocators(None).expect("a list").remove(0).plan.name;
+
+    as_ann(&dev, "submit --cpus 3 -- true").expect_error(2, &["no worker has 3 cpus"]);
+    as_ann(&dev, "submit --cpus 3 --wait-for-workers -- true").expect_success();
+    dev.wait_until("explain promises no allocation", || {
+        as_ann(&dev, "job explain last")
+            .text()
+            .contains("no worker has 3 cpus")
+    });
+    assert_eq!(ann.worker_demand(&name).expect("a demand").workers, 0);
+
+    as_ann(&dev, "submit --gpus 1 -- true").expect_success();
+    assert_eq!(ann.worker_demand(&name).expect("a demand").workers, 1);
+    stop(allocator);
+}
+
+#[test]
 fn an_allocator_reports_failures_and_refuses_our_own_sbatch() {
     let dev = with_short_guest_timeout();
     let allocator = start_allocator(&dev, &["--program", "/nowhere/zg"]);

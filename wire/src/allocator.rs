@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::job::{WorkerFacts, WorkerKind};
+use crate::job::{JobShape, WorkerFacts, WorkerKind};
 use crate::record::WorkerOffer;
 use crate::resources::check_word;
 use crate::{AccountId, Duration, NodeId, WallTime};
@@ -94,6 +94,12 @@ impl AllocatorRecord {
     /// True if its workers run the jobs of `owner`.
     pub fn serves(&self, owner: AccountId) -> bool {
         self.plan.serves_all || self.account == owner
+    }
+
+    /// False if it starts no worker for such a job, even if the job fits. GPUs are too scarce to
+    /// be allocated for work that does not use them.
+    pub fn counts(&self, shape: &JobShape) -> bool {
+        self.plan.offer.gpus == 0 || shape.requirements.gpus_milli > 0
     }
 
     pub fn kind(&self) -> WorkerKind {

@@ -275,6 +275,7 @@ impl Connection {
             let planned: Vec<_> = self
                 .allocators(None)?
                 .into_iter()
+                .filter(|it| it.counts(demand.shape))
                 .map(|it| (it.kind(), it))
                 .collect();
             if let Some(why) =

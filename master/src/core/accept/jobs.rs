@@ -184,6 +184,7 @@ impl Core {
             .allocators
             .serving(demand.owner, turn.wall);
         let planned: Vec<_> = allocators
+            .filter(|allocator| allocator.counts(demand.shape))
             .map(|allocator| (allocator, allocator.kind()))
             .collect();
 

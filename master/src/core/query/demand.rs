@@ -37,8 +37,11 @@ impl Core {
         let job = list.job.map(|job| self.job(asker.by, job)).transpose()?;
         let fits = |allocator: &&AllocatorRecord| {
             job.is_none_or(|job| {
-                self.demand_of(job, &job.shape())
-                    .fits(allocator.facts(&allocator.kind()))
+                let shape = job.shape();
+                allocator.counts(&shape)
+                    && self
+                        .demand_of(job, &shape)
+                        .fits(allocator.facts(&allocator.kind()))
             })
         };
         let serving = self
@@ -81,6 +84,10 @@ impl Core {
             }
 
             let shape = job.shape();
+            if !allocator.counts(&shape) {
+                continue;
+            }
+
             let demand = self.demand_of(job, &shape);
             let misfits: Vec<Misfit> = demand.misfits(allocator.facts(&kind)).collect();
             if misfits == [Misfit::End] {
