@@ -19,6 +19,7 @@ mod follow;
 mod gateway;
 mod graphs;
 mod guests;
+mod health_command;
 mod hostile;
 mod identity;
 mod inputs;

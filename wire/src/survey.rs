@@ -21,6 +21,9 @@ pub struct Survey {
     /// False until the worker has dialed the addresses of the cluster once.
     #[bilrost(3)]
     pub has_dialed: bool,
+    /// While the worker's `health_command` fails: its last line, or how it has failed.
+    #[bilrost(4)]
+    pub health_failure: Option<String>,
 }
 
 /// An address to which a worker cannot connect.
@@ -56,6 +59,9 @@ impl Survey {
         shorten(&mut abilities.scratch);
         if let Some(mount) = &mut abilities.mount {
             shorten(mount);
+        }
+        if let Some(failure) = &mut self.health_failure {
+            shorten(failure);
         }
         for lack in &mut abilities.lacks {
             shorten(&mut lack.why);

@@ -149,6 +149,9 @@ pub struct Config {
     /// same holds for inodes: one must stay free for each 16 KiB of this, but at most a quarter.
     #[serde(default = "free_bytes_min")]
     pub free_bytes_min: u64,
+    /// Shell command that checks the machine every 10 s. While it fails or takes more than 30 s,
+    /// the worker starts no chunks. Default: none.
+    pub health_command: Option<String>,
     /// The masters to contact first. `ZG_MASTERS` overrides them. Further masters are found
     /// automatically.
     #[serde(default)]

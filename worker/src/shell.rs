@@ -22,6 +22,7 @@ use crate::core::{Action, Event, JobDetails, Parcel, ServerAddress, Worker};
 mod dialer;
 pub(crate) mod directory;
 mod disk;
+mod health;
 mod inputs;
 mod lacks;
 mod metrics;
@@ -117,7 +118,19 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let mut membership = Ok(());
     let mut probe = node::disk::DiskProbe::start(&scratch.path).map_err(cannot_start_threads)?;
     let mut dialer = dialer::Dialer::start(config.via.clone()).map_err(cannot_start_threads)?;
+    let health = config
+        .health_command
+        .clone()
+        .map(|command| health::HealthCheck::start(command, bell.clone()))
+        .transpose()
+        .map_err(cannot_start_threads)?;
+
     while !stop.requested() && !shell.core.is_over() && membership.is_ok() {
+        if let Some(outcome) = health.as_ref().and_then(health::HealthCheck::change) {
+            shell.step(Event::HealthChecked {
+                failure: outcome.err(),
+            })?;
+        }
         shell.turn()?;
         if let Some(is_stalled) = probe.change(shell.now) {
             shell.step(Event::DiskStalled { is_stalled })?;

@@ -450,6 +450,13 @@ fn reason_of_nodes(
             "no connected worker serves this account. See: zg node list",
         ));
     }
+    if up.iter().all(|node| node.health.failure.is_some()) {
+        let text = format!(
+            "health_command fails on all workers: {}. See: zg node list",
+            names(&up)
+        );
+        return Some(WaitReason::new("resources", text));
+    }
     if up.iter().all(|node| status.full.contains(&node.node)) {
         return Some(WaitReason::new(
             "resources",

@@ -373,6 +373,7 @@ pub fn node(node: &NodeRecord) -> NodeJson {
         },
         load: node.health.load.map(load),
         is_suspect: node.health.is_suspect,
+        health_failure: node.health.failure.clone(),
         disk: node.health.disk.word(),
         version: Some(node.version.clone()).filter(|version| !version.is_empty()),
         not_enforced: not_enforced(node),

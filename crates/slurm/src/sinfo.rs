@@ -168,6 +168,7 @@ fn state_of(node: &NodeRecord) -> (&'static str, &'static str) {
     match node.state {
         NodeState::Lost => down,
         NodeState::Draining => drained,
+        _ if node.health.failure.is_some() => drained,
         _ if node.health.chunks_running == 0 => idle,
         _ if node.health.held.cpus_milli >= node.cpus_milli.into() => allocated,
         _ => mixed,

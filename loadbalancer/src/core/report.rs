@@ -43,7 +43,8 @@ impl LoadBalancer {
         let epoch = status.epoch;
         let job = status.job_uuid;
         let worker = self.worker(node);
-        if std::mem::replace(&mut worker.is_full, status.is_full) != status.is_full {
+        let is_unfit = status.is_full || status.is_unhealthy;
+        if std::mem::replace(&mut worker.is_unfit, is_unfit) != is_unfit {
             worker.may_hold_unwanted = true;
             self.touch_worker(node);
         }

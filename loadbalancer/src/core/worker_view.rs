@@ -250,8 +250,8 @@ pub struct WorkerView {
     pub kind: Rc<WorkerKind>,
     /// True if an operator is draining or restarting the worker.
     pub is_draining: bool,
-    /// True if the worker starts no chunks because its disk is almost full.
-    pub is_full: bool,
+    /// True while its disk is almost full, or its `health_command` fails.
+    pub is_unfit: bool,
     /// Time of the last message, or of registration if there was none.
     pub last_received: Instant,
     pub silence: Silence,
@@ -321,7 +321,7 @@ impl WorkerView {
 
     /// True if the worker gets no new chunks, and its unstarted chunks are reassigned.
     pub fn is_leaving(&self) -> bool {
-        self.is_draining || self.is_full
+        self.is_draining || self.is_unfit
     }
 
     pub fn has_stopped(&self) -> bool {

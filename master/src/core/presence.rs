@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::health::{DiskSpace, DiskState};
-use wire::record::{InputCounts, NodeInputs, RunLoad};
+use wire::record::{InputCounts, NodeInputs, NodeRecord, RunLoad};
 use wire::running::RunningChunk;
 use wire::survey::{NodeSurvey, Survey};
 use wire::suspicion::{Suspicion, Suspicions};
@@ -160,6 +160,15 @@ impl Presence {
                 node: *node,
                 survey: survey.clone(),
             })
+    }
+
+    /// See `Survey::health_failure`.
+    pub(super) fn health_failure(&self, worker: &NodeRecord) -> Option<&String> {
+        let (boot, survey) = self.surveys.get(&worker.node)?;
+        survey
+            .health_failure
+            .as_ref()
+            .filter(|_| *boot == worker.boot)
     }
 
     pub(super) fn set_disk(&mut self, node: NodeId, disk: DiskState) {

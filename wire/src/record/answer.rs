@@ -279,6 +279,9 @@ pub struct NodeHealth {
     /// Workers and storage nodes; `None` = it has not been reported.
     #[bilrost(8)]
     pub space: Option<crate::health::DiskSpace>,
+    /// Workers: see `Survey::health_failure`.
+    #[bilrost(9)]
+    pub failure: Option<String>,
 }
 
 /// The nodes in a `node_welcome`.

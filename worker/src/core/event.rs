@@ -359,6 +359,10 @@ pub enum Event<'a> {
     DiskStalled {
         is_stalled: bool,
     },
+    /// The outcome of the `health_command` has changed. No chunk starts while it has a failure.
+    HealthChecked {
+        failure: Option<String>,
+    },
     /// The free space of the scratch directory's disk was measured.
     SpaceMeasured {
         space: DiskSpace,

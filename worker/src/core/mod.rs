@@ -129,6 +129,8 @@ pub struct Worker {
     reported: ReportedCredit,
     is_disk_low: bool,
     is_disk_stalled: bool,
+    /// See `Survey::health_failure`.
+    health_failure: Option<String>,
     disk_space: DiskSpace,
     is_stopping: bool,
     /// True while an operator wants this worker to finish its runs and restart.
@@ -177,6 +179,7 @@ impl Worker {
             reported: ReportedCredit::default(),
             is_disk_low: false,
             is_disk_stalled: false,
+            health_failure: None,
             disk_space: DiskSpace::default(),
             is_stopping: false,
             must_restart: false,
@@ -241,6 +244,10 @@ impl Worker {
             Event::SlotSignaled { slot } => self.return_runs(|other| other == slot, now, actions),
             Event::DiskLow { is_low } => self.on_disk_low(is_low, actions),
             Event::DiskStalled { is_stalled } => self.is_disk_stalled = is_stalled,
+            Event::HealthChecked { failure } => {
+                self.health_failure = failure;
+                self.survey.send_again();
+            }
             Event::SpaceMeasured { space } => self.disk_space = space,
             Event::DiskMeasured { usage } => self.on_disk_measured(usage, actions),
             Event::FailedOnFullDisk { run, usage } => self.on_failed_on_full_disk(run, usage),
@@ -369,7 +376,7 @@ impl Worker {
     fn starts_chunks(&self) -> bool {
         let is_leaving =
             self.is_stopping || self.must_restart || self.lifetime != EndStage::Running;
-        !self.is_disk_low && !self.is_disk_stalled && !is_leaving
+        !self.is_disk_low && !self.is_disk_stalled && self.health_failure.is_none() && !is_leaving
     }
 
     fn on_frame(&mut self, from: PeerId, frame: &[u8], now: Instant, actions: &mut Vec<Action>) {
@@ -500,6 +507,7 @@ impl Worker {
             confirmed_index: self.assignment.confirmed_index,
             is_full: self.is_disk_low,
             is_stalled: self.is_disk_stalled,
+            is_unhealthy: self.health_failure.is_some(),
             ..WorkerStatus::DEFAULT
         }
     }

@@ -79,6 +79,7 @@ impl Worker {
             abilities: self.settings.abilities.clone(),
             unreachable: self.survey.unreachable.clone().unwrap_or_default(),
             has_dialed: self.survey.unreachable.is_some(),
+            health_failure: self.health_failure.clone(),
         };
         if survey == Survey::default() {
             return;

@@ -427,6 +427,8 @@ pub struct NodeJson {
     pub load: Option<LoadJson>,
     /// True if several jobs fail on this worker that succeed elsewhere
     pub is_suspect: bool,
+    /// The last line of a worker's `health_command` while that fails. It then takes no new work
+    pub health_failure: Option<String>,
     /// `ok`, `full` or `stalled`; a node takes new work only if its disk is ok
     pub disk: &'static str,
     /// Size of the disk of a worker or storage node. Null until it has reported that

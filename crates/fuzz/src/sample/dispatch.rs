@@ -174,6 +174,7 @@ pub(super) fn survey() -> Vec<u8> {
             why: "timed out".into(),
         }],
         has_dialed: true,
+        health_failure: Some("GPU 1 is lost".into()),
     };
     let fixed = WorkerSurvey {
         boot: BOOT,

@@ -100,7 +100,7 @@ fn files_text(status: &StatusRecord) -> String {
 }
 
 /// One line for each kind of trouble, with the nodes that have it.
-fn troubled_nodes(status: &StatusRecord, nodes: &[NodeRecord]) -> [(&'static str, String); 7] {
+fn troubled_nodes(status: &StatusRecord, nodes: &[NodeRecord]) -> [(&'static str, String); 8] {
     let lost = nodes
         .iter()
         .filter(|node| node.state == NodeState::Lost)
@@ -108,6 +108,7 @@ fn troubled_nodes(status: &StatusRecord, nodes: &[NodeRecord]) -> [(&'static str
     let draining = nodes
         .iter()
         .filter(|node| node.state == NodeState::Draining);
+    let unhealthy = nodes.iter().filter(|node| node.health.failure.is_some());
     let suspect = nodes.iter().filter(|node| node.health.is_suspect);
 
     let full = nodes.iter().filter(|node| status.full.contains(&node.node));
@@ -128,6 +129,7 @@ fn troubled_nodes(status: &StatusRecord, nodes: &[NodeRecord]) -> [(&'static str
     [
         ("lost", listed(lost)),
         ("draining", listed(draining.map(name))),
+        ("unhealthy", listed(unhealthy.map(name))),
         ("suspect", listed(suspect.map(name))),
         ("full disks", listed(full.map(name))),
         ("stalled disks", listed(stalled.map(name))),

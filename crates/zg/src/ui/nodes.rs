@@ -38,6 +38,7 @@ pub fn state_word(node: &NodeRecord) -> &'static str {
     match node.state {
         NodeState::Up if node.is_restarting => "restarting",
         NodeState::Up if node.health.disk != DiskState::Ok => node.health.disk.word(),
+        NodeState::Up if node.health.failure.is_some() => "unhealthy",
         NodeState::Up if node.health.is_suspect => "suspect",
         state => state.word(),
     }

@@ -179,6 +179,7 @@ impl Core {
 
     fn is_idle(&self, node: &NodeRecord, asker: Asker) -> bool {
         node.state == NodeState::Up
+            && self.presence.health_failure(node).is_none()
             && self
                 .presence
                 .is_alive(node.node, asker.now, self.config.timings.grace_ms)

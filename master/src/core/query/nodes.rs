@@ -105,6 +105,7 @@ impl Core {
             held,
             load: load_of(runs()),
             disk: self.disk_of(record.node, now),
+            failure: self.presence.health_failure(record).cloned(),
             space: self.presence.space(record.node),
             is_suspect: primary.is_some_and(|view| view.suspects.contains(&record.node)),
         }

@@ -96,6 +96,12 @@ impl WorkerFindings {
             self.add_lack(worker, lack);
         }
 
+        if let Some(failure) = &survey.health_failure {
+            let what = format!("worker {WORKERS} has not passed its health_command: {failure}");
+            let next = "mend its machine; it takes chunks again once the command passes";
+            self.add(worker, Finding::problem(what, next));
+        }
+
         for unreachable in &survey.unreachable {
             let Some(node) = live_node(nodes, unreachable.node) else {
                 continue;
@@ -203,7 +209,7 @@ fn obstacle(
     if worker.health.disk != DiskState::Ok {
         return Some(format!("its disk is {}", worker.health.disk.word()));
     }
-    if worker.state != NodeState::Up || worker.is_restarting {
+    if worker.state != NodeState::Up || worker.is_restarting || worker.health.failure.is_some() {
         return Some(format!("it is {}", state_word(worker)));
     }
 

@@ -64,6 +64,9 @@ impl InfoCommand {
                 ),
             ];
 
+            if let Some(failure) = &node.health.failure {
+                rows.push(("health", printable(failure.as_bytes())));
+            }
             if node.role == Role::Worker {
                 rows.push(("running", format!("{} chunks", node.health.chunks_running)));
                 rows.push(("serves", served(&node)));

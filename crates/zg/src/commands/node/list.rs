@@ -42,10 +42,19 @@ impl ListCommand {
                     .filter(|node| !in_servers.contains(node))
                     .map(row),
             );
-            output.table(&HEADERS, &rows)
+
+            let mut lines = vec![output.table(&HEADERS, &rows).trim_end().to_owned()];
+            lines.extend(nodes.iter().filter_map(health_line));
+            lines.join("\n")
         });
         Ok(0)
     }
+}
+
+fn health_line(node: &NodeRecord) -> Option<String> {
+    let failure = node.health.failure.as_ref()?;
+    let line = format!("health_command of {}: {failure}", node.full_name());
+    Some(printable(line.as_bytes()))
 }
 
 /// The row of its master, with the name, state and duties of the whole server.

@@ -1,0 +1,162 @@
+//! A thread that runs the `health_command`.
+//!
+//! A command that hangs counts as a failure, because that is how a dead mount or GPU driver shows.
+//! Such a process may survive SIGKILL, so the thread never blocks on it.
+
+use std::io::{self, PipeReader, Read};
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use node::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+use node::{Bell, Clock};
+use rustix::process::{Pid, Signal, kill_process_group};
+use wire::survey::TEXT_SIZE_MAX;
+
+/// Time from the end of one check to the start of the next.
+const INTERVAL: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Bytes of output that are read at each poll. A pipe holds no more.
+const READ_SIZE_MAX: u64 = 1 << 20;
+
+/// The error is the line that people see.
+type Outcome = Result<(), String>;
+
+/// The main loop's end of the thread. Dropping it kills a running command.
+pub(super) struct HealthCheck {
+    outcomes: Receiver<Outcome>,
+    running: Option<(Sender<()>, JoinHandle<()>)>,
+}
+
+impl HealthCheck {
+    pub(super) fn start(command: String, bell: Bell) -> io::Result<Self> {
+        let (outcomes_tx, outcomes) = unbounded();
+        let _ = outcomes_tx.send(Err("its first run has not ended".into()));
+
+        let (stop_tx, stop) = unbounded();
+        let checker = Checker {
+            command,
+            stop,
+            killed: None,
+        };
+        let thread = thread::Builder::new()
+            .name("health".into())
+            .spawn(move || checker.run(&outcomes_tx, &bell))?;
+
+        Ok(Self {
+            outcomes,
+            running: Some((stop_tx, thread)),
+        })
+    }
+
+    /// The newest outcome, if it has changed. The first call always returns one.
+    pub(super) fn change(&self) -> Option<Outcome> {
+        self.outcomes.try_iter().last()
+    }
+}
+
+impl Drop for HealthCheck {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.running.take() {
+            drop(stop);
+            let _ = thread.join();
+        }
+    }
+}
+
+struct Checker {
+    command: String,
+    /// Disconnects when the worker stops.
+    stop: Receiver<()>,
+    /// The shell of a check that has timed out, until it is reaped.
+    killed: Option<Child>,
+}
+
+impl Checker {
+    fn run(mut self, outcomes: &Sender<Outcome>, bell: &Bell) {
+        let mut reported = None;
+        loop {
+            let outcome = self
+                .check()
+                .unwrap_or_else(|error| Some(Err(format!("cannot run it: {error}"))));
+            if let Some(outcome) = outcome.filter(|new| reported.as_ref() != Some(new)) {
+                match &outcome {
+                    Ok(()) => tracing::info!("health_command passes"),
+                    Err(line) => tracing::warn!("health_command fails, so no chunk starts: {line}"),
+                }
+                let _ = outcomes.send(outcome.clone());
+                bell.ring();
+                reported = Some(outcome);
+            }
+
+            if self.stops_within(INTERVAL) {
+                return;
+            }
+        }
+    }
+
+    /// Runs the command once. `None` if the last one is still there, or the worker stops.
+    fn check(&mut self) -> io::Result<Option<Outcome>> {
+        if let Some(killed) = &mut self.killed
+            && killed.try_wait()?.is_none()
+        {
+            return Ok(None);
+        }
+        self.killed = None;
+
+        let (output, writer) = io::pipe()?;
+        rustix::io::ioctl_fionbio(&output, true)?;
+        let mut child = Command::new("/bin/sh")
+            .args(["-c", &self.command])
+            .stdin(Stdio::null())
+            .stdout(writer.try_clone()?)
+            .stderr(writer)
+            .process_group(0)
+            .spawn()?;
+
+        let deadline = Clock.now() + TIMEOUT;
+        let mut tail = Vec::new();
+        let outcome = loop {
+            let status = child.try_wait()?;
+            read_tail(&output, &mut tail);
+            match status {
+                Some(status) if status.success() => return Ok(Some(Ok(()))),
+                Some(status) => {
+                    return Ok(Some(Err(last_line(&tail).unwrap_or(status.to_string()))));
+                }
+                None => {}
+            }
+
+            if deadline <= Clock.now() {
+                let mut line = format!("timed out after {} s", TIMEOUT.as_secs());
+                line.extend(last_line(&tail).map(|last| format!(": {last}")));
+                break Some(Err(line));
+            }
+            if self.stops_within(POLL_INTERVAL) {
+                break None;
+            }
+        };
+
+        let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
+        self.killed = Some(child);
+        Ok(outcome)
+    }
+
+    fn stops_within(&self, time: Duration) -> bool {
+        self.stop.recv_timeout(time) != Err(RecvTimeoutError::Timeout)
+    }
+}
+
+/// Appends what the pipe holds, and keeps only the end.
+fn read_tail(output: &PipeReader, tail: &mut Vec<u8>) {
+    // The error says that the pipe is empty for now.
+    let _ = output.take(READ_SIZE_MAX).read_to_end(tail);
+    tail.drain(..tail.len().saturating_sub(TEXT_SIZE_MAX));
+}
+
+fn last_line(output: &[u8]) -> Option<String> {
+    let text = String::from_utf8_lossy(output);
+    Some(text.trim().lines().next_back()?.to_owned())
+}
