@@ -80,6 +80,58 @@ fn usage_needs_no_setup_and_a_budget_is_one_command() {
     check_all_lists(&dev);
 }
 
+/// A cluster with the account mal and one worker of 2 CPUs and 1000 MiB. It counts runs every second.
+fn with_quick_meter(master_settings: &str) -> Dev {
+    let dev = Dev::start_with(1, &["--mem", "1000M"]);
+    dev.configure(&[&dev.name_of("role", "master")], |settings| {
+        format!("{master_settings}\ntimings.meter_ms = 1000\n{settings}")
+    });
+    shell(&dev, "add mal").expect_success();
+    avoid_midnight();
+    dev
+}
+
+fn submit_as_mal(dev: &Dev, options: &str) -> String {
+    let output = shell(dev, &format!("by mal -q submit {options}"));
+    output.expect_success().text().trim().to_owned()
+}
+
+fn until_running(dev: &Dev, job: &str, count: u64) {
+    dev.wait_until(&format!("{count} chunks of job {job} run"), || {
+        dev.job(job)["chunks"]["running"] == count
+    });
+}
+
+#[test]
+fn memory_counts_as_its_share_of_a_worker_also_after_it_is_lowered() {
+    let dev = with_quick_meter("");
+    shell(
+        &dev,
+        "zg user limit mal --cpus 1; by mal submit --hold -- true",
+    )
+    .expect_success();
+    for line in [
+        "submit --cpus 0.001 --mem 900M -- true",
+        "job set last --mem 900M",
+    ] {
+        shell(&dev, &format!("by mal {line}")).expect_error(1, &["counts as 1.8"]);
+    }
+
+    shell(&dev, "zg user limit mal --cpus 2").expect_success();
+    let job = submit_as_mal(&dev, "--cpus 0.001 --mem 900M -- sleep 8");
+    until_running(&dev, &job, 1);
+    let shown = shell(&dev, "by mal whoami").text();
+    assert!(shown.contains("1.8"), "{shown}");
+
+    shell(
+        &dev,
+        "sleep 2; by mal job set last --mem 20M; by mal job wait last",
+    )
+    .expect_success();
+    let counted = seconds(&dev.job(&job));
+    assert!(counted >= 1.8 * 8.0, "{counted}");
+}
+
 #[test]
 fn only_members_charge_a_project() {
     let dev = Dev::with_gateway(1);

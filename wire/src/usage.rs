@@ -18,7 +18,7 @@ pub const PAID_GRACE_MS_MAX: u64 = 30_000;
 /// end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct MeteredUse {
-    /// The CPUs that they held, multiplied by microseconds.
+    /// The CPUs that they count as (`WorkerKind::billed_cpus`), multiplied by microseconds.
     #[bilrost(1)]
     pub cpus_held_us: u64,
     /// Their user and system time, in microseconds.

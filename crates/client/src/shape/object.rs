@@ -534,7 +534,7 @@ pub struct WrongClockJson {
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Usage")]
 pub struct UsageJson {
-    /// CPUs held, multiplied by hours. Budgets and pay count this
+    /// CPUs held, or the share of a worker held by memory, multiplied by hours. Budgets and pay count this
     pub cpu_hours: f64,
     /// User and system time, in hours
     pub cpu_hours_used: f64,

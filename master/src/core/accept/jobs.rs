@@ -98,6 +98,10 @@ impl Core {
             pools: &self.state.quotas.pools,
         };
         self.check_gpu_and_cpu_limits(demand)?;
+        // Other workers may come, or be admitted.
+        if !submit.spec.start.waits_for_workers && payer.is_none() {
+            self.check_billed_cpus(demand, turn)?;
+        }
 
         let may_wait = || {
             submit.spec.start.waits_for_workers
@@ -136,6 +140,41 @@ impl Core {
             }
         }
         Ok(())
+    }
+
+    /// Refuses a job whose chunk counts as more CPUs than its account may hold, on every worker
+    /// that it fits.
+    fn check_billed_cpus(&self, demand: JobDemand<'_>, turn: &Turn<'_>) -> Result<(), ErrorReply> {
+        let JobDemand { owner, shape, .. } = demand;
+        let Some(limit) = self.state.quotas.limit(owner, LimitKind::Cpus) else {
+            return Ok(());
+        };
+
+        let mut billed = Vec::new();
+        for (kind, mut workers) in self.state.worker_kinds() {
+            if demand.misfits_of(kind).next().is_none()
+                && workers.any(|node| !node.has_left && demand.fits(node.facts(kind, turn.wall)))
+            {
+                billed.push(shape.billed_cpus_on(kind));
+            }
+        }
+        for allocator in self.state.directory.allocators.serving(owner, turn.wall) {
+            let kind = allocator.kind();
+            if allocator.counts(shape) && demand.fits(allocator.facts(&kind)) {
+                billed.push(shape.billed_cpus_on(&kind));
+            }
+        }
+
+        let Some(least) = billed.into_iter().min().filter(|least| limit < *least) else {
+            return Ok(());
+        };
+        let detail = format!(
+            "the limit 'cpus' of {owner} is {}, but a chunk counts as {}, by the part of a worker \
+             that it holds: ask for less (--mem, --exclusive), or ask an operator (zg user limit)",
+            LimitKind::Cpus.text(limit),
+            LimitKind::Cpus.text(least)
+        );
+        Err(ErrorReply::new(ErrorCode::NotAllowed, detail))
     }
 
     /// Explains why no worker can run a job, whether connected or planned by an allocator.
@@ -216,6 +255,10 @@ impl Core {
                     time_limit: None,
                     pools: &self.state.quotas.pools,
                 };
+
+                if job.payer.is_none() && job.control.memory < Some(memory) {
+                    self.check_billed_cpus(demand, turn)?;
+                }
 
                 // A job that waits for a worker anyway may be changed.
                 let fits_now = || {

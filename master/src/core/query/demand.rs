@@ -97,10 +97,11 @@ impl Core {
                 continue;
             }
 
-            let need = shape.need_on(&kind, job.owner).resources;
+            let mut need = shape.need_on(&kind, job.owner).resources;
+            let per_worker = kind.total.count_of(&need).max(1);
+            need.cpus_milli = kind.billed_cpus(&need);
             let mut chunks = chunks.min(self.count_within_quotas(job.owner, &need, &held));
             held.entry(job.owner).or_default().add(&need, chunks);
-            let per_worker = kind.total.count_of(&need).max(1);
 
             // An idle worker is about to get these chunks, unless its end is too near.
             while chunks >= per_worker
@@ -145,7 +146,8 @@ impl Core {
         for node in listed.filter_map(|worker| self.state.nodes.get(worker)) {
             let kind = node.kind();
             let found = waiting.iter_mut().find(|(job, shape, chunks)| {
-                let need = shape.need_on(&kind, job.owner).resources;
+                let mut need = shape.need_on(&kind, job.owner).resources;
+                need.cpus_milli = kind.billed_cpus(&need);
                 *chunks > 0
                     && self
                         .demand_of(job, shape)

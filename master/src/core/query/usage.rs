@@ -58,9 +58,10 @@ impl Core {
         by_position(self.state.usage.budgets().filter(may_see).copied(), paging)
     }
 
-    /// What the running chunks of each account have asked for.
+    /// What the running chunks of each account hold, with the CPUs that they count as.
     pub(super) fn held_by_accounts(&self) -> BTreeMap<AccountId, Resources> {
         let mut held = BTreeMap::<AccountId, Resources>::new();
+        let mut kinds = BTreeMap::new();
         for job in self
             .presence
             .running_jobs()
@@ -70,9 +71,16 @@ impl Core {
                 .presence
                 .running_count(job.job)
                 .min(job.counts().waiting);
-            held.entry(job.owner)
-                .or_default()
-                .add(&job.shape().resources(), running);
+            let shape = job.shape();
+            let runs = self.presence.runs_in(job.job, job.range());
+            for run in runs.take(running as usize) {
+                let mut resources = shape.resources();
+                if let Some(worker) = self.state.nodes.get(&run.worker) {
+                    let kind = kinds.entry(run.worker).or_insert_with(|| worker.kind());
+                    resources.cpus_milli = shape.billed_cpus_on(kind);
+                }
+                held.entry(job.owner).or_default().add(&resources, 1);
+            }
         }
         held
     }

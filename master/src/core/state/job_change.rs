@@ -32,6 +32,9 @@ impl State {
             return Ok(false);
         }
 
+        if let Some(memory) = before.memory.filter(|_| control.memory < before.memory) {
+            self.meter.lower_memory(id, memory, self.stamp);
+        }
         if let Some(at) = before.begin_at {
             self.begins.remove(&TimedJob::new(at, id));
         }

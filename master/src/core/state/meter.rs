@@ -28,6 +28,8 @@ const STOPPING_US: u64 = 60_000_000;
 const RECENT_MAX: u32 = 65_536;
 /// Maximum number of runs of one job that are counted before they end.
 const MARKS_MAX: usize = 1 << 20;
+/// Maximum size of `JobMeter::lowered`.
+const LOWERED_MAX: usize = 16;
 
 /// What was counted of each job's runs.
 #[derive(Clone, PartialEq, Debug, Default, bilrost::Message)]
@@ -81,6 +83,9 @@ struct JobMeter {
     /// True if it has ended while chunks may have been running.
     #[bilrost(15)]
     was_stopped: bool,
+    /// For each time at which `memory` was lowered, the bytes that older runs still hold.
+    #[bilrost(16)]
+    lowered: BTreeMap<WallTime, u64>,
 }
 
 /// A `ProtocolKey` as a record.
@@ -154,6 +159,8 @@ struct RunSums {
     /// Bytes multiplied by microseconds.
     memory: u128,
     finished: u64,
+    /// See `JobMeter::earlier_memory`.
+    earlier_memory: Option<u64>,
 }
 
 impl RunSums {
@@ -259,6 +266,12 @@ impl JobMeter {
         sums
     }
 
+    /// The bytes that a run of this age holds, if the job's memory was lowered after its start.
+    fn earlier_memory(&self, age_us: u64, now: WallTime) -> Option<u64> {
+        let since_start = self.lowered.range(WallTime(now.0.saturating_sub(age_us))..);
+        since_start.map(|(_, memory)| *memory).max()
+    }
+
     fn shape(&self) -> JobShape {
         let mut shape = JobShape {
             cpus_milli: self.cpus_milli,
@@ -292,8 +305,22 @@ impl Meter {
             earlier: BTreeMap::new(),
             marks: BTreeMap::new(),
             was_stopped: false,
+            lowered: BTreeMap::new(),
         };
         self.jobs.insert(job.job, meter);
+    }
+
+    /// Notes that new runs of a job get less than the `memory` bytes that its running ones hold.
+    pub(super) fn lower_memory(&mut self, job: JobId, mut memory: u64, now: WallTime) {
+        let Some(meter) = self.jobs.get_mut(&job) else {
+            return;
+        };
+
+        if meter.lowered.len() == LOWERED_MAX || meter.lowered.contains_key(&now) {
+            let (_, latest) = meter.lowered.pop_last().expect("it is not empty");
+            memory = memory.max(latest);
+        }
+        meter.lowered.insert(now, memory);
     }
 
     /// Notes the end of a job.
@@ -381,6 +408,12 @@ impl State {
                 clock.since_max(meter.submitted_at),
                 &mut sums,
             );
+            if !meter.lowered.is_empty() {
+                for (_, result) in run.within(run.range()) {
+                    let memory = meter.earlier_memory(result.duration_us, self.stamp);
+                    sums.earlier_memory = sums.earlier_memory.max(memory);
+                }
+            }
         }
         sums.finished = if results.state == StatusState::Succeeded {
             finished
@@ -401,12 +434,17 @@ impl State {
             let Some(meter) = self.meter.jobs.get_mut(&same[0].job) else {
                 continue;
             };
-            let mut sums = RunSums::default();
+            let mut by_memory = BTreeMap::<Option<u64>, RunSums>::new();
             for run in same.iter().filter(|run| run.chunk < u32::MAX) {
                 let more = meter.count_progress(run, clock.since_max(meter.submitted_at));
+                let earlier_memory = meter.earlier_memory(run.age_us, self.stamp);
+                let sums = by_memory.entry(earlier_memory).or_default();
+                sums.earlier_memory = earlier_memory;
                 sums.add(1, more.wall_us, more.cpu_us, run.memory);
             }
-            self.charge(same[0].job, same[0].worker, sums, applied);
+            for sums in by_memory.into_values() {
+                self.charge(same[0].job, same[0].worker, sums, applied);
+            }
         }
 
         self.suspend_admissions(&report.suspicions, applied);
@@ -427,7 +465,8 @@ impl State {
             .get_mut(&id)
             .expect("the caller has found it");
         meter.memory = job.map_or(meter.memory, |job| job.control.memory);
-        let shape = meter.shape();
+        let mut shape = meter.shape();
+        shape.memory = shape.memory.max(sums.earlier_memory);
         let kind = node.map(NodeRecord::kind);
         let held = kind.as_ref().map_or_else(
             || shape.resources(),
@@ -448,7 +487,7 @@ impl State {
         } = *meter;
         let node_owner = self.owner_of_node(worker);
         let mut used = MeteredUse {
-            cpus_held_us: scaled(sums.wall_us, held.cpus_milli, 1_000),
+            cpus_held_us: scaled(sums.wall_us, billed_cpus_milli, 1_000),
             cpu_used_us: sums.cpu_us,
             memory_held_mib_ms: mib_ms(u128::from(held.memory) * u128::from(sums.wall_us)),
             memory_used_mib_ms: mib_ms(sums.memory),
@@ -467,7 +506,7 @@ impl State {
                 researcher: protocol.researcher,
                 node: (!is_of_cluster).then_some(worker.0),
                 since_us: since.0.saturating_sub(STOPPING_US),
-                time: scaled(sums.wall_us, billed_cpus_milli, 1_000),
+                time: used.cpus_held_us,
             };
             let is_foreign = node_owner.is_some_and(|other| other != owner);
             self.pay_for(&work, is_foreign, &mut used, applied);
