@@ -61,6 +61,13 @@ pub struct Config {
     /// Number of storage nodes that keep each file; the same for all masters.
     #[serde(default = "default_copies", deserialize_with = "copies")]
     pub copies: u32,
+    /// Percentage of a budget at which running chunks are stopped, and their jobs held; at least
+    /// 100, and the same for all masters.
+    #[serde(
+        default = "default_budget_stop_percent",
+        deserialize_with = "budget_stop_percent"
+    )]
+    pub budget_stop_percent: u32,
     /// With less free disk space, new jobs are refused; with less than a quarter of it, all writes.
     #[serde(default = "default_free_bytes_min")]
     pub free_bytes_min: u64,
@@ -222,6 +229,20 @@ fn copies<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
     )))
 }
 
+fn default_budget_stop_percent() -> u32 {
+    110
+}
+
+fn budget_stop_percent<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
+    let percent = u32::deserialize(from)?;
+    if percent >= 100 {
+        return Ok(percent);
+    }
+    Err(serde::de::Error::custom(format!(
+        "budget_stop_percent is {percent}, but must be at least 100"
+    )))
+}
+
 fn default_free_bytes_min() -> u64 {
     node::disk::MASTER_FREE_BYTES_MIN
 }
@@ -257,8 +278,8 @@ pub struct Timings {
     /// Time between two blocks of the ledger, while it has offers, leases or unpaid work.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub ledger_tick_ms: Duration,
-    /// Time after which a running chunk is added to the usage. Paid chunks are added five times as
-    /// often.
+    /// Time after which a running chunk is added to the usage. Paid chunks, and those near the end
+    /// of a budget, are added five times as often.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub meter_ms: Duration,
     /// Silence towards one leader after which a guest worker and its key are forgotten.
@@ -394,6 +415,8 @@ pub struct CoreConfig {
     pub receipt_key: [u8; 32],
     /// Number of storage nodes that keep a copy of each file.
     pub copies: u32,
+    /// See `Config::budget_stop_percent`.
+    pub budget_stop_percent: u32,
     /// Initial state of the ledger, without the cluster's uuid. `None` if the cluster has no
     /// ledger.
     pub genesis: Option<Genesis>,
@@ -426,6 +449,7 @@ impl CoreConfig {
             starter: None,
             receipt_key,
             copies: COPIES_DEFAULT,
+            budget_stop_percent: default_budget_stop_percent(),
             genesis: None,
             timings: Timings::default(),
             retention: Retention::default(),

@@ -135,6 +135,7 @@ fn serve(config: &Config, report: ProgramReport) -> Result<(), Box<dyn Error>> {
         pid: std::process::id(),
         receipt_key,
         copies: config.copies,
+        budget_stop_percent: config.budget_stop_percent,
         genesis: config.ledger.clone(),
         timings: config.timings.clone(),
         retention: config.retention.clone(),

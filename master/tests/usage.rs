@@ -9,11 +9,12 @@ use wire::change::AccessChange;
 use wire::job::{JobPayment, JobSpec};
 use wire::result::ChunkResult;
 use wire::usage::{Budget, BudgetPeriod, BudgetUnit, DAY_US, HOUR_US, ProjectStep, UsageGroup};
-use wire::{JobId, NodeId};
+use wire::{ClientKey, Duration, JobId, NodeId, Role};
 
 use crate::interplay::{ANN, Cluster, OF_CLUSTER, SELLERS};
 use crate::ledger::name;
 use crate::scenario::frames::*;
+use crate::scenario::*;
 
 const SECOND_US: u64 = 1_000_000;
 
@@ -180,4 +181,48 @@ prop_assert!(deletion.is_err());
         prop_assert_eq!((cluster.units("bob"), cluster.units("dave")), (worked_s, 0));
         prop_assert!(cluster.units("carol") <= passed_s, "{} in {passed_s} s", cluster.units("carol"));
     }
+}
+
+#[test]
+fn a_budget_of_gpus_covers_a_minute_of_each_and_starts_anew_although_it_is_not_used_up() {
+    let mut master = crate::guests::add_ann(a_master().build());
+    let mut worker = a_node(W1, Role::Worker, 1);
+    worker.offer.gpus = 8;
+    master.registers(W1_PEER, &worker);
+    let budget = Some(Budget {
+        limit_us: 250 * SECOND_US,
+        period: BudgetPeriod::Day,
+    });
+    master.receives(
+        CLIENT_PEER,
+        change_access(AccessChange::SetBudget {
+            holder: account("ann"),
+            unit: BudgetUnit::Gpu,
+            budget,
+        }),
+    );
+
+    let mut with_gpus = a_spec(9);
+    with_gpus.requirements.gpus_milli = 2_000;
+    let ann = ClientKey([0xa1; 32]);
+    master.receives_from(ann, submit(1, J1, &with_gpus));
+    master.receives_from(ann, submit(2, J2, &a_spec(9)));
+    let covered = |master: &Scenario| [J1, J2].map(|job| master.core.state().jobs[&job].covered);
+    master.wait(Duration::from_secs(80));
+    assert_eq!(covered(&master), [Some(2), None]);
+
+    let result = ChunkResult {
+        duration_us: 70 * SECOND_US,
+        ..a_result()
+    };
+    master.receives(
+        W1_PEER,
+        succeeded(W1, J1, &[a_run(0, &[result])]).number(1).frame(),
+    );
+    master.wait(Duration::from_secs(1));
+    assert_eq!(covered(&master), [Some(0), None]);
+
+    master.now.0 += DAY_US;
+    master.wait(Duration::from_secs(1));
+    assert_eq!(covered(&master), [Some(2), None]);
 }

@@ -132,6 +132,101 @@ fn memory_counts_as_its_share_of_a_worker_also_after_it_is_lowered() {
     assert!(counted >= 1.8 * 8.0, "{counted}");
 }
 
+fn until_explained(dev: &Dev, job: &str, part: &str) {
+    dev.wait_until(part, || {
+        dev.zg(&["job", "explain", job]).text().contains(part)
+    });
+}
+
+#[test]
+fn a_time_limit_beyond_the_budget_gets_a_warning() {
+    let dev = Dev::start(1);
+    shell(
+        &dev,
+        "add mal; zg budget set mal 1; zg user set-unix-user mal nobody:65534",
+    )
+    .expect_success();
+
+    for (line, warns) in [
+        ("by mal run --time-limit 40m -- true", false),
+        ("by mal run --time-limit 40m --cpus 2 -- true", true),
+        ("by mal submit --hold --time-limit 30d -- true", true),
+        ("by mal job set last --time-limit 1m", false),
+        ("by mal job set last --time-limit 365d", true),
+        (
+            "ZG_CLUSTER=mal $(zg slurm links)/sbatch -H -t 90 --wrap true",
+            true,
+        ),
+    ] {
+        let output = shell(&dev, line).expect_success();
+        assert_eq!(
+            output.stderr.contains("warning: the budget of mal"),
+            warns,
+            "{line}: {output:?}"
+        );
+    }
+}
+
+#[test]
+fn single_jobs_share_the_budget_of_a_project_with_one_that_cannot_start() {
+    let dev = with_quick_meter("");
+    // 16.2 seconds cover the next minute of two such chunks.
+    shell(&dev, "by mal project add p; zg budget set mal/p 0.0045").expect_success();
+    let small = "--project p --cpus 0.1 --mem 20M";
+    submit_as_mal(
+        &dev,
+        &format!("{small} --array 1-999 --require absent --wait-for-workers -- true"),
+    );
+    let jobs = [(); 6].map(|()| submit_as_mal(&dev, &format!("{small} -- sleep 1000")));
+
+    let running = || {
+        jobs.iter()
+            .filter(|job| dev.job(job)["state"] == "running")
+            .count()
+    };
+    dev.wait_until("two run", || running() >= 2);
+    until_explained(&dev, &jobs[5], "mal/p does not cover the next minute");
+    assert_eq!(running(), 2);
+
+    shell(&dev, "zg budget remove mal/p").expect_success();
+    dev.wait_until("all run", || running() == 6);
+}
+
+#[test]
+fn chunks_that_exceed_a_budget_are_stopped_with_their_grace_and_held() {
+    let dev = with_quick_meter("budget_stop_percent = 200");
+    let job = submit_as_mal(
+        &dev,
+        "--shell 'trap \"sleep 1; echo saved; exit 0\" TERM; sleep 1000 & wait'",
+    );
+    until_running(&dev, &job, 1);
+
+    // 7.2 seconds.
+    shell(&dev, "zg budget set mal 0.002").expect_success();
+    let waiting = submit_as_mal(&dev, "-- true");
+    until_explained(&dev, &waiting, "is used up");
+    let refused = shell(&dev, &format!("by mal job shell {job} -- true"));
+    assert!(
+        refused.stderr.contains("no new command starts"),
+        "{refused:?}"
+    );
+
+    until_explained(&dev, &job, "exceeded a budget");
+    let counted = seconds(&dev.job(&job));
+    assert!((14.4..25.0).contains(&counted), "{counted}");
+    dev.wait_until("its last words are stored", || {
+        dev.zg(&["job", "logs", &job, "--attempt", "1"])
+            .text()
+            .contains("saved")
+    });
+
+    shell(&dev, "zg budget set mal 1").expect_success();
+    dev.expect_finished(&waiting);
+    assert_eq!(dev.job(&job)["chunks"]["waiting"], 1);
+    shell(&dev, &format!("by mal job release {job}")).expect_success();
+    until_running(&dev, &job, 1);
+}
+
 #[test]
 fn only_members_charge_a_project() {
     let dev = Dev::with_gateway(1);

@@ -121,6 +121,15 @@ pub struct BudgetRecord {
 }
 
 impl BudgetRecord {
+    pub fn left_us(&self) -> u64 {
+        self.budget.limit_us.saturating_sub(self.used_us)
+    }
+
+    /// True if at least this many percent of it are used.
+    pub fn has_reached(&self, percent: u32) -> bool {
+        u128::from(self.used_us) * 100 >= u128::from(self.budget.limit_us) * u128::from(percent)
+    }
+
     pub fn is_used_up(&self) -> bool {
         self.used_us >= self.budget.limit_us
     }

@@ -17,7 +17,7 @@ use crate::{ClientError, Connection};
 /// Why no more chunks of a job can start now.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WaitReason {
-    /// `dependency`, `copies`, `held`, `begin`, `fund`, `cap`, `max_fails`, `no_worker`,
+    /// `dependency`, `copies`, `held`, `begin`, `budget`, `fund`, `cap`, `max_fails`, `no_worker`,
     /// `resources`, `limit`, `pool`, `allocation`, `priority`, `reserved`, `paused`, `retry`,
     /// `stopping`, `question` or `unknown`.
     pub code: &'static str,
@@ -323,6 +323,15 @@ fn room_reason(job: &JobRecord) -> Option<WaitReason> {
 
 /// Returns a reason if the job's own options keep it from starting.
 fn start_reason(job: &JobRecord) -> Option<WaitReason> {
+    if job.is_held_by_budget {
+        let text = format!(
+            "it is held, because its chunks were stopped when they exceeded a budget (zg budget \
+             list); to start them again: zg job release {}",
+            job.number
+        );
+        return Some(WaitReason::new("held", text));
+    }
+
     if !job.copies.is_empty() && job.over_budget.is_none() {
         let copies: Vec<String> = job.copies.iter().map(u64::to_string).collect();
         let text = format!(
@@ -355,8 +364,13 @@ fn budget_reason(job: &JobRecord) -> Option<WaitReason> {
     let record = job.over_budget?;
     let used = hours_text(hours(record.used_us));
     let limit = hours_text(hours(record.budget.limit_us));
+    let state = if record.is_used_up() {
+        "is used up:"
+    } else {
+        "does not cover the next minute of another chunk: it has used"
+    };
     let text = format!(
-        "the budget of {} is used up: {used} of {limit} {} per {}. An operator can raise it: \
+        "the budget of {} {state} {used} of {limit} {} per {}. An operator can raise it: \
          zg budget set",
         record.holder, record.unit, record.budget.period
     );

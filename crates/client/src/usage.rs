@@ -5,12 +5,13 @@ use serde_json::Value;
 use wire::AccountId;
 use wire::change::AccessChange;
 use wire::query::{ListProjects, ListUsage, Paging};
+use wire::record::JobRecord;
 use wire::usage::{
     Budget, BudgetUnit, DAY_US, HOUR_US, MeteredUse, ProjectRecord, ProjectStep, UsageGroup,
     UsageRecord,
 };
 
-use crate::{ClientError, Connection};
+use crate::{ClientError, Connection, JobDraft, Submitted};
 
 /// The number of days of a report, unless it says otherwise.
 pub const DAYS_DEFAULT: u32 = 30;
@@ -44,6 +45,24 @@ impl Connection {
             unit,
             budget,
         })
+    }
+
+    /// The first `budget_warning` of the jobs that were just submitted. They are accepted, so a
+    /// query that fails is no error.
+    pub fn budget_warning_for(
+        &mut self,
+        submitted: Submitted,
+        drafts: &[JobDraft],
+    ) -> Option<String> {
+        if drafts
+            .iter()
+            .all(|draft| draft.spec.limits.time_limit_ms.is_none())
+        {
+            return None;
+        }
+
+        let record = self.job_by_id(submitted.job).ok()?;
+        self.jobs_in(&record).ok()?.iter().find_map(budget_warning)
     }
 
     /// Returns false if nothing was new.
@@ -100,6 +119,19 @@ impl Connection {
             Err(error) => Err(error),
         }
     }
+}
+
+/// A warning if one chunk can use more within its time limit than is left of a budget.
+pub fn budget_warning(job: &JobRecord) -> Option<String> {
+    let record = job.short_budget?;
+    Some(format!(
+        "warning: the budget of {} has {} {} left, less than one chunk of job {} can use within \
+         its time limit. It may wait or be stopped",
+        record.holder,
+        hours_text(hours(record.left_us())),
+        record.unit,
+        job.number
+    ))
 }
 
 /// The name under which an account of the cluster signs.

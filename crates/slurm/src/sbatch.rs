@@ -108,6 +108,10 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         (false, true) => {}
         (false, false) => print(&format!("Submitted batch job {}", submitted.number)),
     }
+    if let Some(warning) = connection.budget_warning_for(submitted, std::slice::from_ref(&draft)) {
+        eprint(&format!("sbatch: {warning}\n"));
+    }
+
     if text(&matches, "wait").is_none() {
         Ok(0)
     } else {

@@ -451,6 +451,7 @@ impl Core {
         self.guests = Default::default();
         self.mailbox = Default::default();
         self.due_reports = Default::default();
+        self.cover = Default::default();
 
         let term = self.raft.term();
         let index = self.state.index;

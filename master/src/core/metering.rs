@@ -1,26 +1,23 @@
 //! What the leader adds to the meter from heartbeats: the progress of long runs, and workers that
-//! have become suspect. It also stops the runs that their fund no longer covers.
+//! have become suspect. The same reports carry the changes of `cover.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::running::RunningChunk;
 use wire::suspicion::Suspicion;
-use wire::usage::BudgetRecord;
-use wire::{FixedPart, JobId, Kind, NodeId, PeerId, RequeueChunk, WallTime};
+use wire::{Instant, JobId, Kind, NodeId, WallTime};
 
 use super::Core;
 use super::backlog::RequestKey;
 use super::entry::{MeterReport, RunProgress};
-use super::event::Turn;
 use super::state::day_of;
 
 /// Maximum number of runs in one request.
 const REPORT_RUNS_MAX: usize = 8_192;
 /// Maximum number of runs that wait for a request. Others are due again at their next heartbeat.
 const DUE_MAX: usize = 16 * REPORT_RUNS_MAX;
-/// Paid runs are reported so many times as often as others, because their fund must not be
-/// overdrawn.
-const PAID_FACTOR: u32 = 5;
+/// Runs that are paid, or near the end of a budget, are reported so many times as often as others.
+const URGENT_FACTOR: u32 = 5;
 
 /// The leader's next reports.
 #[derive(Debug, Default)]
@@ -54,8 +51,8 @@ impl Core {
             };
             cpus_milli = rest;
 
-            let interval =
-                self.config.timings.meter_ms / if job.payer.is_some() { PAID_FACTOR } else { 1 };
+            let is_urgent = job.payer.is_some() || self.lacks_cover(id);
+            let interval = self.config.timings.meter_ms / if is_urgent { URGENT_FACTOR } else { 1 };
             if age < interval
                 || !job.range().contains(chunk)
                 || attempt > job.tries.of(chunk).attempt
@@ -85,57 +82,9 @@ impl Core {
         }
     }
 
-    /// Tells a worker to return the runs that are more than their fund covers. The youngest ones
-    /// are stopped.
-    pub(super) fn stop_uncovered(
-        &self,
-        worker: NodeId,
-        to: PeerId,
-        running: &[RunningChunk],
-        turn: &mut Turn<'_>,
-    ) {
-        if self.state.paid.is_empty() {
-            return;
-        }
-
-        for id in running
-            .iter()
-            .map(|run| run.job)
-            .collect::<BTreeSet<JobId>>()
-        {
-            let job = &self.state.jobs[&id];
-            let Some(covered) = job
-                .covered
-                .filter(|it| self.presence.running_count(id) > u64::from(*it))
-            else {
-                continue;
-            };
-
-            let mut runs: Vec<_> = self
-                .presence
-                .runs_of(job, job.range())
-                .into_values()
-                .collect();
-            runs.sort_by_key(|run| run.started_at);
-            for run in runs
-                .iter()
-                .skip(covered as usize)
-                .filter(|run| run.worker == worker)
-            {
-                let requeue = RequeueChunk {
-                    job_uuid: id,
-                    chunk: run.chunk,
-                    attempt: run.attempt,
-                    ..RequeueChunk::DEFAULT
-                };
-                turn.send(to, requeue.frame(turn.node, b""));
-            }
-        }
-    }
-
-    /// Proposes what is due. A budget that is used up also needs an entry to learn that a new day
+    /// Proposes what is due. A budget that is in use also needs an entry to learn that a new day
     /// has begun.
-    pub(super) fn consider_meter(&mut self, wall: WallTime) {
+    pub(super) fn consider_meter(&mut self, now: Instant, wall: WallTime) {
         if !self.is_ready() || self.is_disk_full || self.backlog.contains(RequestKey::Meter) {
             return;
         }
@@ -148,8 +97,10 @@ impl Core {
         report.runs = std::iter::from_fn(|| Some(self.due_reports.runs.pop_first()?.1))
             .take(REPORT_RUNS_MAX)
             .collect();
+        report.covers = self.plan_cover(now);
+
         let is_new_day = day_of(wall) > self.state.usage.day
-            && self.state.usage.budgets().any(BudgetRecord::is_used_up);
+            && self.state.usage.budgets().any(|record| record.used_us > 0);
         if is_new_day || report != MeterReport::default() {
             self.propose_own(RequestKey::Meter, Kind::WorkerStatus, report.frame());
         }

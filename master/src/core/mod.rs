@@ -20,6 +20,7 @@ mod archive;
 mod backlog;
 mod backup;
 mod clocks;
+mod cover;
 mod duties;
 pub mod entry;
 mod event;
@@ -160,6 +161,7 @@ pub struct Core {
     guests: GuestWatch,
     leases: LeaseWatch,
     due_reports: metering::DueReports,
+    cover: cover::CoverPlan,
     /// Messages between accounts, which are never in the log.
     mailbox: Mailbox,
     /// Time at which the last block of the ledger was proposed.
@@ -250,6 +252,7 @@ impl Core {
             leases: LeaseWatch::default(),
             mailbox: Mailbox::default(),
             due_reports: Default::default(),
+            cover: Default::default(),
             ledger_tick_at: None,
             refused: AdminEvents::default(),
             admitted: 0,
@@ -487,7 +490,7 @@ impl Core {
                     self.consider_archive(turn);
                     self.consider_retention(turn.now, turn.wall);
                     self.consider_ledger(turn.now, turn.wall);
-                    self.consider_meter(turn.wall);
+                    self.consider_meter(turn.now, turn.wall);
                     self.consider_starter();
                     self.consider_seeds();
                     self.consider_key_shares();

@@ -15,6 +15,7 @@ mod canceled;
 mod checks;
 mod consistency;
 mod copies;
+mod cover;
 mod definitions;
 mod directory;
 mod file_use;
@@ -72,6 +73,7 @@ pub use admin_events::{AdminEvents, describe};
 use billing_clock::BillingClock;
 pub use canceled::CanceledRun;
 pub use copies::placed_event;
+pub(crate) use cover::{COVERED_MS, Source};
 use definitions::Definitions;
 pub use directory::{AccountDirectory, Caller, gateway_account};
 pub use files::{FileTable, TrackedFile};
@@ -292,7 +294,6 @@ impl State {
             let first_event = applied.events.len();
             let outcome = self.apply_frame(frame, applied);
             self.settle_work(&applied.events[first_event..], &mut applied.journal);
-            self.cover_jobs(&mut applied.events);
             applied.outcomes.push(outcome);
         }
     }
@@ -403,6 +404,9 @@ impl State {
             }
             LogRequest::Meter(report) => {
                 self.meter_progress(&report, applied);
+                for cover in &report.covers {
+                    self.set_cover(*cover, applied);
+                }
                 RequestOutcome::Changed { changed: 0 }
             }
             LogRequest::RunTask(command, submit) => {

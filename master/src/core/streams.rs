@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::running::RunningChunk;
-use wire::stream::{RelayAddress, StreamOrder};
+use wire::stream::{RelayAddress, StreamOrder, StreamPurpose};
 use wire::{
     ChunkRange, Duration, ErrorCode, FixedPart, Instant, JobId, Kind, NodeId, OpenStream, PeerId,
     Record, Role, StreamOpened,
@@ -156,6 +156,17 @@ impl Core {
             let size = request.purpose.len();
             let detail = format!("a command of {size} bytes exceeds the limit of {BODY_SIZE_MAX}");
             return Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
+        }
+
+        if fixed.worker_uuid.is_nil()
+            && let Some(budget) = self.state.usage.obstacle(job)
+            && let Ok(StreamPurpose::Session(_)) = StreamPurpose::from_record(&request.purpose)
+        {
+            let detail = format!(
+                "the budget of {} is used up, so no new command starts. See: zg budget list",
+                budget.holder
+            );
+            return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
         }
 
         let is_open = job.open.contains(fixed.chunk);

@@ -137,6 +137,8 @@ fn used(cpu_us: u64) -> wire::result::ChunkResult {
     }
 }
 
+/// Time within which the leader has divided a fund.
+const PLAN: Duration = Duration::from_millis(100);
 const J3: wire::JobId = wire::JobId([3; 16]);
 
 #[test]
@@ -157,7 +159,9 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
 
     // The fund holds 50,000 units, so it covers the next minute of five chunks.
     master.receives(CLIENT_PEER, submit(7, J1, &paid(4, 10)));
+    master.wait(PLAN);
     master.receives(CLIENT_PEER, submit(8, J2, &paid(8, 10)));
+    master.wait(PLAN);
     assert_eq!(
         (running_max(&master, J1), running_max(&master, J2)),
         (Some(0), Some(1)),
@@ -171,6 +175,7 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
         told[0].contains("accepted 3; changed"),
         "load balancers must not start it: {told:?}"
     );
+    master.wait(PLAN);
     assert_eq!(running_max(&master, J3), None, "nothing is left for it");
 
     master.wait(Duration::from_secs(40));
@@ -180,17 +185,14 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
             .number(1)
             .frame(),
     );
-    assert_eq!(
-        (running_max(&master, J1), running_max(&master, J2)),
-        (Some(0), Some(2))
-    );
+    master.wait(PLAN);
+    let covered =
+        |master: &Scenario| [J1, J2, J3].map(|job| master.core.state().jobs[&job].covered_count());
+    assert_eq!(covered(&master), [2, 2, 0], "four minutes are left");
 
     let mut master = master.crash_and_restart();
-    master.wait(Duration::from_millis(100));
-    assert_eq!(
-        (running_max(&master, J2), running_max(&master, J3)),
-        (Some(2), None)
-    );
+    master.wait(PLAN);
+    assert_eq!(covered(&master), [2, 2, 0]);
 
     let protocol = || json!({"owner":"operator","researcher":"operator"});
     let delete = packed(Kind::DeleteProtocol, &protocol());
@@ -202,14 +204,17 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
 
     let more = json!({"owner":"operator","researcher":"operator","quantity":"4.0000 ZIG"});
     does(&mut master, 8, Kind::FundProtocol, more);
+    master.wait(PLAN);
     assert_eq!(
-        (running_max(&master, J2), running_max(&master, J3)),
-        (Some(6), None)
+        covered(&master),
+        [2, 8, 1],
+        "it covers all that the worker can run"
     );
 
     for (request, job) in [(10, J1), (11, J2)] {
         master.receives(CLIENT_PEER, cancel(request, job, 0, u32::MAX));
     }
+    master.wait(PLAN);
     assert_eq!(running_max(&master, J3), Some(0));
     master.receives(CLIENT_PEER, cancel(12, J3, 0, u32::MAX));
     // Stopped chunks may still have to be paid.
@@ -241,13 +246,16 @@ fn a_job_that_may_run_keeps_its_share_of_the_fund() {
         ),
     );
     master.receives(CLIENT_PEER, submit(8, J2, &paid(8, 10)));
+    master.wait(PLAN);
     assert_eq!(covered(&master), [0, 5], "a held job needs nothing");
     master.receives(CLIENT_PEER, change_job(J1, JobStep::Release));
+    master.wait(PLAN);
     assert_eq!(
         covered(&master),
         [0, 5],
         "chunks of J2 may already be running"
     );
     master.receives(CLIENT_PEER, cancel(10, J2, 0, 6));
+    master.wait(PLAN);
     assert_eq!(covered(&master), [3, 2]);
 }

@@ -459,7 +459,7 @@ pub struct JobRecord {
     /// What its runs have held and used so far, with those of its copies.
     #[bilrost(28)]
     pub used: MeteredUse,
-    /// The budget that is used up, and keeps its chunks waiting.
+    /// The budget that covers no more of its chunks, and keeps them waiting.
     #[bilrost(29)]
     pub over_budget: Option<BudgetRecord>,
     /// Numbers of the copies of an ended job that were kept, because their outputs differed.
@@ -476,6 +476,12 @@ pub struct JobRecord {
     /// Number of the files and directories of its view that workers wait for.
     #[bilrost(34)]
     pub open_questions: u32,
+    /// True if it is held because a budget has stopped its chunks.
+    #[bilrost(36)]
+    pub is_held_by_budget: bool,
+    /// A budget that has less left than one chunk can use within its time limit.
+    #[bilrost(37)]
+    pub short_budget: Option<BudgetRecord>,
 }
 
 /// A dependency of a job. It is displayed as `--after` takes it.
@@ -532,6 +538,8 @@ impl JobRecord {
             project: None,
             used: MeteredUse::default(),
             over_budget: None,
+            is_held_by_budget: false,
+            short_budget: None,
             kept_copies: Vec::new(),
             tags: crate::job::Tags::new(),
             wrong_chunk: None,

@@ -176,6 +176,20 @@ pub struct MeterReport {
     /// Sold workers that have become suspect for a buyer. Number 2 was a list without buyers.
     #[bilrost(3)]
     pub suspicions: Vec<Suspicion>,
+    #[bilrost(5)]
+    pub covers: Vec<JobCover>,
+}
+
+/// A new value of `AcceptedJob::covered`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct JobCover {
+    #[bilrost(1)]
+    pub job: JobId,
+    #[bilrost(2)]
+    pub covered: Option<u32>,
+    /// True if a budget stops its running chunks, so that it has to be held.
+    #[bilrost(3)]
+    pub is_stopped: bool,
 }
 
 /// A run that has not ended.

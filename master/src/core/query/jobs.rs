@@ -176,7 +176,7 @@ impl Core {
             graph: self.state.graph_of(job).map(|graph| graph.number),
             num_jobs: None,
             payer: job.payer,
-            covered: job.covered,
+            covered: job.covered.filter(|_| self.lacks_fund(job.job)),
             copies: job
                 .copies
                 .iter()
@@ -187,7 +187,9 @@ impl Core {
             reused: job.settings.cache.as_ref().map(|_| job.reused),
             project: job.project,
             used: job.used,
-            over_budget: self.state.usage.obstacle(job).filter(|_| job.is_live()),
+            over_budget: self.lacking_budget(job).filter(|_| job.is_live()),
+            is_held_by_budget: job.is_held_by_budget,
+            short_budget: self.state.short_budget(job),
             kept_copies: job.kept_copies.clone(),
             tags: job.settings.tags.clone(),
             wrong_chunk: job.wrong_chunk.filter(|_| !job.is_hidden),

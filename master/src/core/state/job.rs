@@ -106,7 +106,7 @@ pub struct AcceptedJob {
     /// job is unpaid.
     #[bilrost(21)]
     pub payer: Option<AccountId>,
-    /// Number of chunks that may run because the protocol's fund covers them. `None` = all.
+    /// Number of chunks that may run because its fund and budgets cover them. `None` = all.
     #[bilrost(22)]
     pub covered: Option<u32>,
     #[bilrost(23)]
@@ -167,6 +167,9 @@ pub struct AcceptedJob {
     pub holders: BTreeMap<u32, Holder>,
     #[bilrost(42)]
     pub questions: ViewQuestions,
+    /// True if it is held because a budget has stopped its chunks.
+    #[bilrost(43)]
+    pub is_held_by_budget: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
@@ -253,6 +256,7 @@ impl AcceptedJob {
             project: None,
             used: MeteredUse::default(),
             is_over_budget: false,
+            is_held_by_budget: false,
             requested_copies: 0,
             kept_copies: Vec::new(),
             last_failure: None,
@@ -337,28 +341,19 @@ impl AcceptedJob {
         }
     }
 
-    /// Number of chunks that the fund covers.
+    /// Number of chunks that its fund and budgets cover.
     pub fn covered_count(&self) -> u64 {
         self.covered.map_or(self.counts().waiting, u64::from)
     }
 
-    /// Raises the number of funded chunks from `covered` to at most `count`. `each` is the cost of
-    /// one, and `left` the fund's balance, in microseconds of CPU time. Returns the new balance.
-    pub fn cover(&mut self, covered: u64, count: u64, each: u64, left: u64) -> u64 {
-        let open = self.counts().waiting;
-        let each = each.max(1);
-        let more = (left / each).min(count.min(open).saturating_sub(covered));
-        let covered = covered + more;
-        self.covered = (covered < open).then_some(covered as u32);
-        left - more * each
-    }
+    /// Number of chunks that could run at the same time if all were covered.
+    pub fn ready_count(&self) -> u64 {
+        if self.control.is_held || self.is_over_budget || self.control.begin_at.is_some() {
+            return 0;
+        }
 
-    /// True if chunks could start as soon as they are funded.
-    pub fn is_ready(&self) -> bool {
-        !self.control.is_held
-            && !self.is_over_budget
-            && self.control.begin_at.is_none()
-            && self.dependencies.is_empty()
+        let ready = self.counts().waiting - self.blocked_count();
+        ready.min(self.control.running_max.map_or(u64::MAX, u64::from))
     }
 
     /// What each chunk needs from a worker now.

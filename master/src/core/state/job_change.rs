@@ -32,6 +32,7 @@ impl State {
             return Ok(false);
         }
 
+        job.is_held_by_budget &= control.is_held;
         if let Some(memory) = before.memory.filter(|_| control.memory < before.memory) {
             self.meter.lower_memory(id, memory, self.stamp);
         }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wire::job::WorkerKind;
 use wire::record::NodeRecord;
-use wire::{NodeId, Role};
+use wire::{NodeId, Resources, Role};
 
 use super::State;
 
@@ -82,6 +82,14 @@ impl State {
             .kinds
             .iter()
             .map(|(kind, workers)| (kind, workers.iter().map(|node| &self.nodes[node])))
+    }
+
+    /// What all workers have together, of the amount that `of` selects.
+    pub(super) fn capacity(&self, of: impl Fn(&Resources) -> u64) -> u64 {
+        let kinds = self.node_index.kinds.iter();
+        kinds
+            .map(|(kind, workers)| of(&kind.total).saturating_mul(workers.len() as u64))
+            .fold(0, u64::saturating_add)
     }
 
     /// The workers of all owners that have the name in `NAME` or `OWNER/NAME`, each with its kind.

@@ -1,9 +1,8 @@
-//! Paid jobs: which fund pays, how many chunks it covers, and on whose nodes they may run.
+//! Paid jobs: which fund pays, and on whose nodes they may run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::{Name, ProtocolKey};
-use wire::event::LogEvent;
 use wire::job::{JobDemand, JobPayment, JobShape, JobSpec};
 use wire::resources::WHOLE;
 use wire::suspicion::Suspicion;
@@ -11,10 +10,6 @@ use wire::usage::PAID_GRACE_MS_MAX;
 use wire::{JobId, NodeId, Role, WallTime};
 
 use super::{AcceptedJob, AppliedEntry, JobPlacement, RequestOutcome, State};
-
-/// A chunk runs only while the fund covers so much more of it, in microseconds. That is enough for
-/// the time until the next report, and for the chunk to stop.
-const COVERED_US: u64 = 60_000_000;
 
 impl State {
     /// The owner of the protocol that pays for a new job. `None` if the job is unpaid.
@@ -81,70 +76,6 @@ impl State {
         if !suspicions.is_empty() {
             self.place_paid_jobs(applied);
         }
-    }
-
-    /// Limits each paid job to the number of chunks that its fund covers. The log does not record
-    /// which chunks are running, so each job first keeps the share of the fund that it already has.
-    /// The remainder goes to the jobs in order of their numbers.
-    pub(super) fn cover_jobs(&mut self, events: &mut Vec<LogEvent<'_>>) {
-        let Some(ledger) = &self.ledger else { return };
-        for (ProtocolKey { owner, researcher }, jobs) in &self.paid {
-            // Skip jobs that have copies: only the copies run.
-            let jobs = jobs
-                .values()
-                .map(|id| &self.jobs[id])
-                .filter(|job| job.copies.is_empty());
-            let before: Vec<_> = jobs
-                .map(|job| (job.job, job.dispatch_control(), self.covered_time(job)))
-                .collect();
-
-            let mut left = ledger.covered_time(*owner, *researcher);
-            let is_free = left == u64::MAX;
-            for (id, _, each) in &before {
-                let job = self.jobs.get_mut(id).expect("paid jobs are live");
-                left = job.cover(0, job.covered_count(), *each, left);
-            }
-
-            for (id, control, each) in before {
-                let job = self.jobs.get_mut(&id).expect("paid jobs are live");
-                if is_free {
-                    job.covered = None;
-                } else if job.is_ready() {
-                    left = job.cover(job.covered_count(), u64::MAX, each, left);
-                }
-                if job.dispatch_control() != control {
-                    events.push(LogEvent::JobChanged {
-                        job: id,
-                        control: job.dispatch_control(),
-                    });
-                }
-            }
-        }
-    }
-
-    /// The CPU time that a fund must cover for each running chunk of a job, in microseconds.
-    fn covered_time(&self, job: &AcceptedJob) -> u64 {
-        // A checkup holds no CPUs.
-        let mut cpus_milli = u64::from(job.settings.limits.cpus_milli).max(1);
-        if job.control.memory.is_some() || job.settings.shape.requirements.is_exclusive {
-            let shape = job.shape();
-            let of_cluster = self
-                .worker_kinds()
-                .filter(|(kind, _)| kind.account.is_none_or(|it| it.is_first()));
-            let of_cluster = of_cluster.filter(|(kind, _)| kind.total.covers(&shape.resources()));
-            let admitted = shape.admitted.iter().filter_map(|(node, cpus_milli)| {
-                Some(
-                    shape
-                        .billed_cpus_on(&self.nodes.get(node)?.kind())
-                        .min(*cpus_milli),
-                )
-            });
-            cpus_milli = of_cluster
-                .map(|(kind, _)| shape.billed_cpus_on(kind))
-                .chain(admitted)
-                .fold(cpus_milli, u64::max);
-        }
-        (COVERED_US / WHOLE).saturating_mul(cpus_milli)
     }
 
     /// The nodes of accounts that the protocol of a job has admitted, with their thousandths of

@@ -193,7 +193,6 @@ impl State {
         job.control.time_limit_ms = self.time_limit_for(submit, owner);
         if let Ok(Some(payer)) = self.payer(&submit.spec) {
             job.payer = Some(payer.account());
-            job.covered = Some(0);
         }
         if let Some(protocol) = job.protocol() {
             self.paid
@@ -223,17 +222,15 @@ impl State {
 
     /// Records the dependencies of a new job. It may be released or aborted at once.
     pub(super) fn wait_for_others(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
-        let AcceptedJob {
-            payer,
-            control,
-            settings,
-            is_over_budget,
-            ..
-        } = &self.jobs[&job];
         // It must not start before its fund and its budgets cover it, or without the time limit of
         // its account.
-        let is_paid = payer.is_some();
-        if is_paid || *is_over_budget || control.time_limit_ms != settings.limits.time_limit_ms {
+        let needs_cover = self
+            .sources_of(&self.jobs[&job])
+            .any(|source| self.scarce_left_us(source).is_some());
+        let new = self.jobs.get_mut(&job).expect("it was added");
+        new.covered = needs_cover.then_some(0);
+        let is_paid = new.payer.is_some();
+        if needs_cover || new.control.time_limit_ms != new.settings.limits.time_limit_ms {
             self.report_control(job, applied);
         }
         if is_paid && self.jobs[&job].settings.redundancy.is_none() {

@@ -187,9 +187,17 @@ impl UsageTable {
         self.budgets.retain(|key, _| key.holder != holder);
     }
 
-    /// The budget that keeps a job from starting chunks. Reserved containers are paid in advance,
-    /// so they have none.
+    pub fn budget(&self, holder: AccountId, unit: BudgetUnit) -> Option<BudgetRecord> {
+        self.budgets.get(&BudgetKey::new(holder, unit)).copied()
+    }
+
+    /// A budget of the job that is used up.
     pub fn obstacle(&self, job: &AcceptedJob) -> Option<BudgetRecord> {
+        self.budgets_of(job).find(BudgetRecord::is_used_up)
+    }
+
+    /// The budgets that limit a job. Reserved containers are paid in advance, so they have none.
+    pub fn budgets_of(&self, job: &AcceptedJob) -> impl Iterator<Item = BudgetRecord> {
         let holders = [job.owner]
             .into_iter()
             .chain(job.project)
@@ -198,12 +206,11 @@ impl UsageTable {
         let units = BudgetUnit::ALL
             .iter()
             .filter(move |unit| **unit == BudgetUnit::Cpu || has_gpus);
-        let mut budgets = holders.flat_map(|holder| {
+        holders.flat_map(move |holder| {
             units
                 .clone()
-                .filter_map(move |unit| self.budgets.get(&BudgetKey::new(holder, *unit)))
-        });
-        budgets.find(|record| record.is_used_up()).copied()
+                .filter_map(move |unit| self.budget(holder, *unit))
+        })
     }
 
     /// Sums the selected rows from the day `since` on.

@@ -8,7 +8,7 @@ use wire::usage::{Budget, BudgetPeriod, BudgetUnit, HOUR_US};
 use super::list::print_budgets;
 use crate::ui::words::one_of;
 
-/// Set a budget; when it is used up, new chunks wait and running ones finish
+/// Set a budget; when it is used up, new chunks wait and running ones are soon stopped
 #[derive(Args)]
 #[command(after_help = "Example:\n  zg budget set ann 1000 cpu-hours --per month")]
 pub struct SetCommand {

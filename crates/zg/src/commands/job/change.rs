@@ -4,7 +4,7 @@ use client::report::Failure;
 use client::{Connection, JobSelector, shape};
 use serde_json::Value;
 use terminal::context::CommandResult;
-use terminal::output::Output;
+use terminal::output::{Output, eprint};
 use wire::ErrorCode;
 use wire::change::JobStep;
 
@@ -54,6 +54,13 @@ pub fn change(
             connection.change_job(job.job, *change)?;
         }
         *job = connection.job_by_id(job.job)?;
+    }
+
+    let is_resized = changes
+        .iter()
+        .any(|step| matches!(step, JobStep::SetTimeLimit(_) | JobStep::SetMemory(_)));
+    if is_resized && let Some(warning) = jobs.iter().find_map(client::usage::budget_warning) {
+        eprint(&format!("{warning}\n"));
     }
 
     let (key, value) = one_or_all(

@@ -14,7 +14,7 @@ use slurm::TaskInput;
 use submit::draft::{Defaults, PreparedJobs};
 use terminal::context::{CommandResult, Context};
 use terminal::job::survive_restarts;
-use terminal::output::Output;
+use terminal::output::{Output, eprint};
 use wire::{ErrorCode, JobState};
 
 use super::submit::agreement::{AgreementOption, OpenAgreement, check_served};
@@ -149,6 +149,9 @@ impl PreparedRun {
         let number = submitted.number;
         let is_graph = graph.jobs.len() > 1;
         note_submitted(output, submitted, is_graph);
+        if let Some(warning) = connection.budget_warning_for(submitted, &graph.jobs) {
+            eprint(&format!("{warning}\n"));
+        }
 
         let puts = deliveries.submit_writes(&mut connection, output, submitted)?;
         let is_cached = graph.jobs.iter().any(|job| job.spec.cache.is_some());

@@ -11,7 +11,7 @@ use submit::draft::{PreparedJobs, ResultTarget};
 use submit::transfer;
 use terminal::context::CommandResult;
 use terminal::job::{survive_restarts, wait_failure};
-use terminal::output::Output;
+use terminal::output::{Output, eprint};
 use wire::job::is_url;
 
 use super::agreement::{check_served, wait_served};
@@ -159,6 +159,9 @@ impl Attendance {
         let has_view = questions::start_for(connection.cluster(), output, &jobs);
         let puts = deliveries.submit_writes(connection, output, submitted)?;
         print_submitted(output, &submitted, jobs.len());
+        if let Some(warning) = connection.budget_warning_for(submitted, &jobs) {
+            eprint(&format!("{warning}\n"));
+        }
         if !self.wait && !self.follow && !deliveries.has_directories() {
             return Ok(0);
         }
