@@ -33,7 +33,7 @@ groups:
         expr: max(ziggurat_master_workers_suspect) > 0
         for: 5m
         annotations:
-          summary: "{{ $value }} workers fail jobs that succeed elsewhere. See `zg node list`."
+          summary: "{{ $value }} workers keep failing chunks. See `zg node list`."
       - alert: ZigguratFilesShortOfCopies
         expr: max(ziggurat_master_files_short) > 0
         for: 1h

@@ -68,7 +68,7 @@ pub struct Timings {
         deserialize_with = "node::settings::milliseconds"
     )]
     pub resend_wait: Duration,
-    /// Longest pause between the chunks of a job that only fails on a worker.
+    /// Longest pause between the chunks of an account that keep failing on a worker.
     #[serde(
         rename = "pause_max_ms",
         deserialize_with = "node::settings::milliseconds"
@@ -82,7 +82,7 @@ impl Default for Timings {
             heartbeat_interval: Duration::from_millis(200),
             grace: Duration::from_secs(5),
             resend_wait: Duration::from_millis(200),
-            pause_max: Duration::from_secs(32),
+            pause_max: Duration::from_secs(300),
         }
     }
 }

@@ -285,6 +285,22 @@ pub struct Timings {
     /// Silence towards one leader after which a guest worker and its key are forgotten.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub guest_silence_ms: Duration,
+    /// Time in which the recent use of an account halves. Accounts are served in the order of this
+    /// use. The leader's value counts.
+    #[serde(deserialize_with = "half_life")]
+    pub half_life_ms: Duration,
+}
+
+fn half_life<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+    const YEAR_MS: u64 = 366 * 24 * 3_600_000;
+
+    let half_life_ms = u64::deserialize(from)?;
+    if !(1_000..=YEAR_MS).contains(&half_life_ms) {
+        return Err(serde::de::Error::custom(format!(
+            "half_life_ms is {half_life_ms}, but must be from 1000 (a second) to {YEAR_MS} (a year)"
+        )));
+    }
+    Ok(Duration::from_millis(half_life_ms))
 }
 
 impl Default for Timings {
@@ -301,6 +317,7 @@ impl Default for Timings {
             ledger_tick_ms: Duration::from_secs(1),
             meter_ms: Duration::from_secs(50),
             guest_silence_ms: Duration::from_secs(600),
+            half_life_ms: wire::recent_use::HALF_LIFE_DEFAULT,
         }
     }
 }

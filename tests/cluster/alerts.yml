@@ -54,4 +54,4 @@ tests:
         alertname: ZigguratWorkerSuspect
         exp_alerts:
           - exp_annotations:
-              summary: 2 workers fail jobs that succeed elsewhere. See `zg node list`.
+              summary: 2 workers keep failing chunks. See `zg node list`.

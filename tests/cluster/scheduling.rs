@@ -210,7 +210,7 @@ fn lists_and_explain_tell_which_chunks_run_and_what_they_use() {
 
     let wide = dev.submit(&words("--array 1-3 --cpus 2 -- sleep 1000"));
     let later = dev.submit(&words("-- sleep 1000"));
-    let text = until_explained(&dev, &wide, "worker kept for it: worker");
+    let text = until_explained(&dev, &wide, "worker kept for it while it is ahead: worker");
     assert!(
         ["lack free CPUs", "place in line: first", "room: in 10 min"]
             .iter()

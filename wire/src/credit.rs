@@ -43,6 +43,53 @@ pub struct Credit {
     /// Those of `refused` whose Unix user it cannot take. It cannot decode the others.
     #[bilrost(6)]
     pub refused_users: BTreeMap<JobId, UserRefusal>,
+    /// The room without preemptible chunks; `None` = there are none.
+    #[bilrost(7)]
+    pub room_if_preempted: Option<WorkerRoom>,
+    /// The accounts whose latest runs have failed here, at most `STREAKS_MAX`.
+    #[bilrost(8)]
+    pub streaks: BTreeMap<AccountId, FailureStreak>,
+}
+
+/// With so many failures in a row, a worker is *failing* for an account.
+pub const FAILING_STREAK: usize = 5;
+/// Number of the latest failures that a streak lists.
+pub const STREAK_LENGTH_MAX: usize = 12;
+/// Maximum number of streaks of one worker.
+pub const STREAKS_MAX: usize = 64;
+
+/// The runs of one account that have failed in a row on a worker.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct FailureStreak {
+    /// The newest is last.
+    #[bilrost(1)]
+    pub failures: Vec<StreakFailure>,
+    /// True if a chunk of the account has started since the streak began, and has not ended, or if
+    /// one is about to start.
+    #[bilrost(2)]
+    pub is_trying: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct StreakFailure {
+    /// Rises with each failure of this boot.
+    #[bilrost(1)]
+    pub number: u64,
+    #[bilrost(2)]
+    pub job: JobId,
+}
+
+/// A running chunk of a preemptible job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct PreemptibleRun {
+    #[bilrost(1)]
+    pub chunk: u32,
+    #[bilrost(2)]
+    pub attempt: u32,
+    #[bilrost(3)]
+    pub started_at: Instant,
+    #[bilrost(4)]
+    pub is_ending: bool,
 }
 
 /// No more commands than this are unacknowledged, so the credit that acknowledges an assignment
@@ -101,11 +148,16 @@ pub struct JobCredit {
     /// or most runs have been going for longer than `PREFETCH_TIME`.
     #[bilrost(7)]
     pub chunk_time_us: Option<u64>,
-    /// Number of failed runs. They are counted only until the first success.
-    #[bilrost(8)]
-    pub failures: u32,
+    // Number 8 is retired.
+    /// True if a chunk has succeeded here, or has been running for a minute.
     #[bilrost(9)]
     pub has_succeeded: bool,
+    /// Its runs, if the job is preemptible.
+    #[bilrost(10)]
+    pub preemptible: Vec<PreemptibleRun>,
+    /// Number of its runs whose time limit cannot be extended.
+    #[bilrost(11)]
+    pub backfilled: u32,
 }
 
 /// What one chunk of a job holds on a particular worker.
@@ -116,6 +168,7 @@ pub struct ChunkNeed {
     /// default.
     pub is_memory_reserved: bool,
     pub account: AccountId,
+    pub is_preemptible: bool,
 }
 
 impl JobCredit {
@@ -163,6 +216,7 @@ impl WorkerRoom {
             resources,
             is_memory_reserved,
             account,
+            is_preemptible: _,
         } = need;
         if !self.free.covers(resources) {
             return 0;
@@ -272,16 +326,21 @@ impl<'a> CreditReport<'a> {
 
         // The work of a load balancer grows with these numbers, and any account can run a worker.
         credit.chunks = credit.chunks.min(CREDIT_CHUNKS_MAX);
-        credit.room.slots = credit.room.slots.min(SLOTS_MAX);
-        credit
-            .room
-            .devices
-            .truncate(crate::limit::GPUS_MAX as usize);
+        for room in std::iter::once(&mut credit.room).chain(&mut credit.room_if_preempted) {
+            room.slots = room.slots.min(SLOTS_MAX);
+            room.devices.truncate(crate::limit::GPUS_MAX as usize);
+        }
+        while credit.streaks.len() > STREAKS_MAX {
+            credit.streaks.pop_last();
+        }
+        for streak in credit.streaks.values_mut() {
+            streak.failures.truncate(STREAK_LENGTH_MAX);
+        }
 
-        let times = credit
-            .jobs
-            .iter_mut()
-            .flat_map(|job| job.ends_at.iter_mut().chain(&mut job.queued_at));
+        let times = credit.jobs.iter_mut().flat_map(|job| {
+            let starts = job.preemptible.iter_mut().map(|run| &mut run.started_at);
+            starts.chain(&mut job.ends_at).chain(&mut job.queued_at)
+        });
         for time in times.chain(&mut credit.ends_at) {
             *time = now + time.since(self.clock) - self.clock.since(*time);
         }
@@ -303,6 +362,7 @@ mod tests {
             resources,
             is_memory_reserved: false,
             account: account.parse().expect("a name"),
+            is_preemptible: false,
         }
     }
 

@@ -13,7 +13,7 @@ pub struct Explanation {
     /// Number of the owner's waiting jobs that are served before this one.
     #[bilrost(3)]
     pub jobs_ahead: u64,
-    /// The owner's dominant share of the cluster, in billionths.
+    /// The owner's part of the recent use of all accounts, in billionths.
     #[bilrost(4)]
     pub share: u64,
     /// The owner's weight, in thousandths.
@@ -26,10 +26,10 @@ pub struct Explanation {
     #[bilrost(7)]
     pub kept_worker: Option<String>,
     /// Time until time limits free enough room on some worker, in milliseconds; `None` = they do
-    /// not.
+    /// not, or another waiting job may get that room.
     #[bilrost(8)]
     pub room_in_ms: Option<u64>,
-    /// Workers on which the job has only failed, and which get one chunk at a time.
+    /// Workers on which the owner's chunks keep failing, and which get one at a time.
     #[bilrost(9)]
     pub paused_workers: Vec<PausedWorker>,
     /// Workers that cannot decode the job, and get none of its chunks.
@@ -38,6 +38,9 @@ pub struct Explanation {
     /// Workers that cannot take the job's Unix user, and get none of its chunks.
     #[bilrost(11)]
     pub refused_by: Vec<RefusingWorker>,
+    /// Number of the job's running chunks whose time limit cannot be extended.
+    #[bilrost(12)]
+    pub backfilled: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Oneof, bilrost::Message)]
@@ -59,18 +62,35 @@ pub enum Obstacle {
         kind: LimitKind,
         held: u64,
         limit: u64,
+        /// What one chunk counts as.
+        each: u64,
+        /// What is kept for earlier jobs.
+        kept: u64,
     },
     #[bilrost(tag(5), message)]
-    Pool { name: String, held: u64, size: u64 },
+    Pool {
+        name: String,
+        held: u64,
+        size: u64,
+        /// What is kept for earlier jobs.
+        kept: u64,
+    },
     /// All workers that could run a chunk are busy. Most of them lack this resource.
     #[bilrost(tag(6), message)]
     Scarce { resource: String },
     /// A worker has room, but it is kept for a chunk that is served earlier.
     #[bilrost(tag(7), message)]
-    Kept { worker: String },
+    Kept {
+        worker: String,
+        /// The longest time limit with which a chunk would start there.
+        time_limit_ms: Option<u64>,
+    },
     /// The workers that have room are among `Explanation::paused_workers`.
     #[bilrost(tag(8), message)]
     Paused,
+    /// A worker has room, but its free GPUs keep it.
+    #[bilrost(tag(9), message)]
+    KeptForGpus { worker: String },
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
@@ -79,7 +99,7 @@ pub struct PausedWorker {
     pub name: String,
     #[bilrost(2)]
     pub failures: u32,
-    /// True if other jobs fail there too that succeed elsewhere.
+    /// True if there is evidence that the worker is at fault.
     #[bilrost(3)]
     pub is_suspect: bool,
 }

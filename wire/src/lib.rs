@@ -43,6 +43,7 @@ pub mod query;
 pub mod quota;
 pub mod range_map;
 pub mod reads;
+pub mod recent_use;
 pub mod record;
 mod refusal;
 pub mod resources;

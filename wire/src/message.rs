@@ -53,6 +53,8 @@ messages! {
         account: [u8; 32];
         /// The worker belongs to another account than the job, so the job sees neither its files nor its network.
         is_foreign: bool;
+        /// The chunks use room that is kept for another job, so their time limit cannot be extended.
+        is_backfill: bool;
     } body "The job body (see below): program, input uuids, spec. Omitted if `is_known` is set, or if `count` is 0."
 
     /// Reports the state of a node (`job_uuid` zero) or of chunks of a job. With `num_runs` > 0 it carries a batch of results to the masters; all results of a batch have the same job, state and attempt. A batch in the state canceled or writing_back only records outputs, and does not change the state of any chunk; writing_back marks the output that a running program has written so far.
@@ -287,7 +289,7 @@ messages! {
         index: u64;
         workers_seen: u32;
         num_suspects: u32;
-    } body "`num_suspects` uuids of workers on which several jobs fail that succeed elsewhere. Then the record `Suspicions`: the sold workers on which the jobs of one buyer do so."
+    } body "`num_suspects` uuids of workers on which the chunks of an account keep failing, unlike on others. Then the record `Suspicions`: the sold workers on which the jobs of one buyer do so."
 
     /// Answers heartbeats.
     17 LeaderHeartbeat "leader_heartbeat" from [Master] min 58 {
@@ -305,7 +307,7 @@ messages! {
         must_restart: bool;
         /// The receiver is a worker that the log names as the holder of chunks. It must send a `lease_request`.
         is_holder: bool;
-    } body "None."
+    } body "From the leader to a load balancer: the record `RecentUse`. Otherwise none."
 
     /// Submits a job. Its uuid makes retries safe: a repeated submit is the same job.
     20 SubmitJob "submit_job" from [Client Gateway] min 69 {
@@ -629,8 +631,8 @@ messages! {
         job_uuid: JobId;
     } body "The graph (see below)."
 
-    /// Stops the program of a running chunk, so that the chunk starts again. The leader forwards the request to the chunk's worker, which reports a failure with the cause `requeued`.
-    57 RequeueChunk "requeue_chunk" from [Master Gateway Client] min 57 {
+    /// Stops the program of a running chunk, so that the chunk starts again. The leader forwards the request to the chunk's worker, which reports a failure with the cause `requeued`. A load balancer sends it to preempt a chunk for a pool, and gets no answer.
+    57 RequeueChunk "requeue_chunk" from [Master LoadBalancer Gateway Client] min 57 {
         request: u64;
         job_uuid: JobId;
         /// Index of the chunk.

@@ -133,6 +133,13 @@ impl Quotas {
             .map_or(built_in, |setting| setting.amount)
     }
 
+    /// True if the account has a limit of CPUs or GPUs.
+    pub fn is_limited(&self, account: AccountId) -> bool {
+        [LimitKind::Cpus, LimitKind::Gpus]
+            .into_iter()
+            .any(|kind| self.limit(account, kind).is_some())
+    }
+
     /// The weight of an account, in thousandths.
     pub fn weight(&self, account: AccountId) -> u64 {
         self.limit(account, LimitKind::Weight)

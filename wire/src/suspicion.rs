@@ -3,7 +3,7 @@
 use crate::NodeId;
 use crate::job::JobPayment;
 
-/// A sold worker on which several jobs of one buyer fail that succeed elsewhere.
+/// A sold worker on which the chunks of one buyer keep failing, while they succeed elsewhere.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
 pub struct Suspicion {
     #[bilrost(1)]

@@ -75,6 +75,20 @@ pub struct Config {
     pub until: Option<String>,
     /// Its GPUs. Default: those that `nvidia-smi` lists.
     pub gpus: Option<Vec<ListedGpu>>,
+    /// CPUs that each free GPU keeps from chunks that also fit a worker without GPUs. Default: 1.
+    #[serde(default, deserialize_with = "thousandths::<1_000_000, _>")]
+    #[schemars(with = "Option<f64>")]
+    pub gpu_keeps_cpus: Option<u32>,
+    /// The part of its share of the memory that each free GPU keeps from them, from 0 to 1.
+    /// Default: 0.5.
+    #[serde(default, deserialize_with = "thousandths::<1, _>")]
+    #[schemars(with = "Option<f64>")]
+    pub gpu_keeps_memory: Option<u32>,
+    /// CPUs that the whole worker counts as in the recent use of accounts. Default: its CPUs, plus
+    /// 16 for each GPU.
+    #[serde(default, deserialize_with = "thousandths::<1_000_000, _>")]
+    #[schemars(with = "Option<f64>")]
+    pub worth: Option<u32>,
     /// Directory with `nvidia0`, `nvidiactl` and the driver's other device files.
     #[serde(default = "gpu_device_dir")]
     pub gpu_device_dir: PathBuf,
@@ -184,6 +198,19 @@ pub struct ListedGpu {
     pub uuid: String,
     /// The number in the name of its device file.
     pub minor: u32,
+}
+
+/// Reads a number from 0 to `MAX`, and returns its thousandths.
+fn thousandths<'de, const MAX: u32, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<u32>, D::Error> {
+    let number = f64::deserialize(from)?;
+    if !(0.0..=f64::from(MAX)).contains(&number) {
+        return Err(D::Error::custom(format!(
+            "{number} must be from 0 to {MAX}"
+        )));
+    }
+    Ok(Some((number * 1_000.0).round() as u32))
 }
 
 fn user_id_first() -> u32 {

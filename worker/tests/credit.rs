@@ -141,8 +141,46 @@ fn failures_say_nothing_about_the_pace_of_a_job() {
     worker.ends(job(1), 0, RunEnd::NotStarted { exit_code: 127 });
     let credit = worker.credit();
     assert_eq!(
-        (credit.jobs[0].failures, credit.jobs[0].chunk_time_us),
+        (
+            credit.streaks[&wire::AccountId::First].failures.len(),
+            credit.jobs[0].chunk_time_us
+        ),
         (1, None)
+    );
+}
+
+#[test]
+fn only_a_run_that_started_after_the_first_of_five_failures_ends_their_streak() {
+    let mut worker = a_worker().slots(7).with_one_load_balancer().build();
+    worker.assign(1, job(1), 0, 7);
+    for chunk in 1..=5 {
+        worker.ends(job(1), chunk, RunEnd::Code(1));
+    }
+
+    worker.ends(job(1), 0, RunEnd::Code(0));
+    assert_eq!(worker.credit().streaks.len(), 1);
+    worker.ends(job(1), 6, RunEnd::Code(0));
+    assert_eq!(worker.credit().streaks.len(), 0);
+}
+
+#[test]
+fn a_preempted_run_gets_at_most_30_seconds_and_its_room_is_kept() {
+    let mut worker = a_worker().with_one_load_balancer().build();
+    worker.spec.requirements.is_preemptible = true;
+    worker.spec.limits.grace_ms = 100_000;
+    worker.assign(1, job(1), 0, 3);
+    worker.spec.requirements.is_preemptible = false;
+    worker.assign(2, job(2), 0, 1);
+
+    let kill = "kill 1".to_owned();
+    assert!(!worker.wait_quietly(29_999 * MS).contains(&kill));
+    assert_eq!(worker.credit().jobs[1].queued_at, None);
+    assert!(worker.wait_quietly(MS).contains(&kill));
+
+    worker.exits(job(1), 1, RunEnd::Signal(9));
+    assert_eq!(
+        worker.collected(job(1), 1, false),
+        ["start j2.0 attempt 1 in 1"]
     );
 }
 

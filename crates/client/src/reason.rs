@@ -1,6 +1,7 @@
 //! Why the chunks of a job wait.
 
 use wire::allocator::{AllocatorPlan, AllocatorRecord};
+use wire::change::JobStep;
 use wire::explanation::{Explanation, Obstacle, PausedWorker, RefusingWorker};
 use wire::record::{JobRecord, NodeRecord, StatusRecord};
 use wire::view::ALL_FILES;
@@ -52,15 +53,17 @@ impl WaitReason {
                 ),
             });
             lines.push(format!(
-                "share: the account holds {share:.1} % of the cluster, with weight {weight}"
+                "share: the account has {share:.1} % of the recent use, with weight {weight}"
             ));
         }
 
         if let Some(name) = &queue.kept_worker {
-            lines.push(format!("worker kept for it: {name}"));
+            lines.push(format!("worker kept for it while it is ahead: {name}"));
         }
         if let Some(time) = queue.room_in_ms.map(age_text) {
-            lines.push(format!("room: in {time} at the latest, by time limits"));
+            lines.push(format!(
+                "room: in {time} by the present time limits, unless a new job goes first"
+            ));
         }
 
         for PausedWorker {
@@ -70,13 +73,13 @@ impl WaitReason {
         } in &queue.paused_workers
         {
             let suspect = if *is_suspect {
-                "; it is suspect, because other jobs fail there too"
+                "; the worker is suspect"
             } else {
                 ""
             };
             lines.push(format!(
-                "worker {name} has failed {failures} chunks and finished none, so it gets one at \
-                 a time{suspect}"
+                "the account's last {failures} chunks on worker {name} have failed, so it gets one \
+                 at a time{suspect}"
             ));
         }
         for name in &queue.unreadable_on {
@@ -229,6 +232,31 @@ impl Connection {
                 "unexpected message in answer to explain_job".into(),
             )),
         }
+    }
+
+    /// A warning if `changes` give the job more time, which some of its running chunks cannot use.
+    pub fn extension_warning(
+        &mut self,
+        job: &JobRecord,
+        changes: &[JobStep],
+    ) -> Result<Option<String>, ClientError> {
+        let mut control = job.control;
+        for change in changes {
+            change.apply(&mut control);
+        }
+        let [before, after] = [job.control, control].map(|it| it.time_limit_ms.unwrap_or(u64::MAX));
+        if after <= before || job.counts.running == 0 {
+            return Ok(None);
+        }
+
+        let count = self.ask_primary(job.job)?.map_or(0, |it| it.backfilled);
+        Ok((count > 0).then(|| {
+            format!(
+                "{count} of the running chunks of job {} cannot be extended, because they use room \
+                 that was kept for another job. At their old time limit, they are requeued",
+                job.number
+            )
+        }))
     }
 
     /// Returns a reason if all waiting chunks have failed before and are waiting for a retry.
@@ -501,32 +529,58 @@ fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle) -> WaitReason {
             "cap",
             "as many chunks are running as the job's limit allows",
         ),
-        Obstacle::Limit { kind, held, limit } => {
+        Obstacle::Limit {
+            kind,
+            held,
+            limit,
+            each,
+            kept,
+        } => {
             let owner = job.owner;
-            let held = kind.text(*held);
-            let limit = kind.text(*limit);
-            WaitReason::new(
-                "limit",
-                format!("the limit '{kind}' of {owner} is {limit}, and its chunks hold {held}"),
-            )
+            let mut text = format!(
+                "the limit '{kind}' of {owner} is {}, and its chunks hold {}; one more counts as {}",
+                kind.text(*limit),
+                kind.text(*held),
+                kind.text(*each),
+            );
+            if *kept > 0 {
+                text += &format!(", and earlier jobs wait for {}", kind.text(*kept));
+            }
+            WaitReason::new("limit", text)
         }
-        Obstacle::Pool { name, held, size } => WaitReason::new(
-            "pool",
-            format!("chunks hold {held} of the {size} in the pool '{name}'"),
-        ),
+        Obstacle::Pool {
+            name,
+            held,
+            size,
+            kept,
+        } => {
+            let mut text = format!("chunks hold {held} of the {size} in the pool '{name}'");
+            if *kept > 0 {
+                text += &format!(", and earlier jobs wait for {kept}");
+            }
+            WaitReason::new("pool", text)
+        }
         Obstacle::Scarce { resource } => WaitReason::new(
             "priority",
             format!("the workers are busy; they lack free {resource}"),
         ),
-        Obstacle::Kept { worker } => WaitReason::new(
+        Obstacle::Kept {
+            worker,
+            time_limit_ms,
+        } => {
+            let mut text = format!("{worker} has room, but is kept for an earlier job");
+            if let Some(limit_ms @ 1_000..) = *time_limit_ms {
+                text += &format!("; a --time-limit of up to {}s fits now", limit_ms / 1_000);
+            }
+            WaitReason::new("reserved", text)
+        }
+        Obstacle::KeptForGpus { worker } => WaitReason::new(
             "reserved",
-            format!(
-                "{worker} has room, but is kept for an earlier job; a short --time-limit may fit"
-            ),
+            format!("{worker} has room, but keeps it for its free GPUs; --preemptible may use it"),
         ),
         Obstacle::Paused => WaitReason::new(
             "paused",
-            "the workers with room have only failed its chunks",
+            "the account's chunks keep failing on the workers with room",
         ),
     }
 }

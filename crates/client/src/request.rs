@@ -359,6 +359,12 @@ pub struct JobRequest {
     /// Give each chunk all CPUs of its worker
     #[arg(long, help_heading = WHERE)]
     pub exclusive: bool,
+    /// Use idle room beyond your limits, and give it up when another job needs it
+    ///
+    /// A chunk is then stopped with at most 30s of --grace. It starts again with its saved files,
+    /// and uses no retry.
+    #[arg(long, help_heading = WHERE)]
+    pub preemptible: bool,
 
     /// Directory on the worker's machine to run in [default: a new one for each chunk]
     ///

@@ -166,8 +166,7 @@ impl Checker {
         journal: &RunJournal,
         now: Instant,
     ) {
-        self.waits
-            .check(machines, &self.history.state, journal, now);
+        self.waits.check(machines, &self.history.state, now);
 
         match machines[host.0].process.as_ref() {
             Some(Process::Master(shell)) => {

@@ -37,6 +37,7 @@ pub struct SimSettings {
     /// the output of running programs. Scenarios disable both, because the extra log entries would
     /// disturb their assertions.
     pub is_random: bool,
+    pub half_life: Duration,
     /// The roles of all machines, by host.
     pub roles: Vec<Role>,
     pub key: ClientKey,

@@ -21,8 +21,8 @@ pub struct Hardware {
     pub offer: WorkerOffer,
     /// The end of the worker. A process that starts later has none.
     pub ends_at: Option<Instant>,
-    /// Every program fails at once.
-    pub is_broken: bool,
+    /// Every program that starts from this time on fails at once.
+    pub breaks_at: Option<Instant>,
 }
 
 impl Hardware {
@@ -37,7 +37,7 @@ impl Hardware {
             memory: 64 * GIB,
             offer,
             ends_at: None,
-            is_broken: false,
+            breaks_at: None,
         }
     }
 
@@ -56,7 +56,9 @@ impl Hardware {
             machine.ends_at = random
                 .happens(200)
                 .then(|| Instant(random.between(FAULTS_FROM.0, FAULTS_UNTIL.0)));
-            machine.is_broken = random.happens(80);
+            machine.breaks_at = random
+                .happens(80)
+                .then(|| Instant(random.between(0, FAULTS_UNTIL.0)));
             all.push(machine);
         }
         all

@@ -107,6 +107,8 @@ pub fn run_as(
         } else {
             COPIES_DEFAULT
         },
+        // Short enough for use to decay, and for jobs to become overdue.
+        half_life: Duration::from_secs(1 + seed % 7),
         workers: WORKERS,
         hardware: Hardware::random(WORKERS, &mut Random::new(!seed)),
         workload: Some(workload),

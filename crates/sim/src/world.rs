@@ -10,7 +10,7 @@ mod restore;
 
 use std::collections::BTreeMap;
 
-use wire::{Instant, NodeId, PeerId, Role};
+use wire::{Duration, Instant, NodeId, PeerId, Role};
 
 use crate::checker::Checker;
 use crate::client::ClientLoad;
@@ -67,6 +67,8 @@ pub struct Settings {
     pub event_bytes_max: Option<usize>,
     /// Number of log entries between two snapshots of a master; `None` = random.
     pub snapshot_entries: Option<u64>,
+    /// The half-life of recent use.
+    pub half_life: Duration,
 }
 
 impl Default for Settings {
@@ -87,6 +89,7 @@ impl Default for Settings {
             reconnected_per_mille: 500,
             event_bytes_max: None,
             snapshot_entries: None,
+            half_life: wire::recent_use::HALF_LIFE_DEFAULT,
         }
     }
 }

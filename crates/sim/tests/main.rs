@@ -2,14 +2,19 @@
 
 mod answers;
 mod boots;
+mod broken_workers;
 mod deletion;
 mod disks;
 mod durability;
+mod fairness;
 mod leases;
 mod masters;
 mod needless_reruns;
+mod plans;
+mod preemption;
 mod questions;
 mod recovery;
+mod reservations;
 mod restores;
 mod results;
 mod retracts;

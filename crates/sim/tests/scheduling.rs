@@ -4,94 +4,15 @@ use std::collections::BTreeSet;
 
 use sim::client::{JobPlan, tenants};
 use sim::hardware::{CLUSTER_POOL, GIB, Hardware};
-use sim::process::{Behaviour, RunEntry};
+use sim::process::Behaviour;
 use sim::scenario::Scenario;
 use sim::schedule::FaultStep;
 use sim::world::{LOAD_BALANCER, Settings};
 use wire::explanation::Obstacle;
 use wire::quota::{LimitKind, QuotaChange};
-use wire::{AccountId, ChunkState, Duration, Instant, JobId, Kind};
+use wire::{ChunkState, Instant, Kind};
 
-const SECOND: Duration = Duration::from_secs(1);
-
-/// `count` workers with `cpus` CPUs each.
-fn cluster_of(count: usize, cpus: u32) -> Scenario {
-    Scenario::calm(vec![Hardware::with_cpus(cpus); count])
-}
-
-/// An array whose chunks need `cpus` CPUs for `seconds`.
-fn array(chunks: u32, cpus: f64, seconds: f64) -> JobPlan {
-    let mut plan = JobPlan::new(chunks, Behaviour::lasting(Duration::from_secs_f64(seconds)));
-    plan.spec.limits.cpus_milli = (cpus * 1_000.0) as u32;
-    plan
-}
-
-fn limited(mut plan: JobPlan, seconds: u64) -> JobPlan {
-    plan.spec.limits.time_limit_ms = Some(seconds * 1_000);
-    plan
-}
-
-fn of(owner: AccountId, plan: JobPlan) -> JobPlan {
-    JobPlan { owner, ..plan }
-}
-
-fn runs(cluster: &Scenario, job: JobId) -> impl Iterator<Item = &RunEntry> {
-    cluster
-        .world
-        .journal
-        .runs
-        .iter()
-        .filter(move |run| run.job == job)
-}
-
-fn running(cluster: &Scenario, job: JobId) -> usize {
-    runs(cluster, job).filter(|run| run.ended.is_none()).count()
-}
-
-fn failed(cluster: &Scenario, job: JobId, chunks: u32) -> usize {
-    (0..chunks)
-        .filter(|chunk| cluster.ended(job, *chunk) == Some(ChunkState::Failed))
-        .count()
-}
-
-#[track_caller]
-fn assert_near(since: Instant, at: Instant, ideal: f64) {
-    let seconds = at.since(since).as_secs_f64();
-    assert!(
-        (seconds - ideal).abs() < 0.1,
-        "{seconds} s instead of {ideal} s"
-    );
-}
-
-/// Submits a job, and checks the seconds until its last program has ended.
-#[track_caller]
-fn assert_takes(cluster: &mut Scenario, plan: JobPlan, ideal: f64) -> JobId {
-    let since = cluster.world.now;
-    let job = cluster.submit(plan);
-    cluster.until("the job has ended", |cluster| !cluster.is_live(job));
-    let end = runs(cluster, job)
-        .filter_map(|run| Some(run.ended?.0))
-        .max()
-        .expect("it has run");
-    assert_near(since, end, ideal);
-    job
-}
-
-/// Waits for the first start of a job, and checks its time.
-#[track_caller]
-fn assert_starts(cluster: &mut Scenario, job: JobId, since: Instant, ideal: f64) {
-    cluster.until("the job starts", |cluster| {
-        runs(cluster, job).next().is_some()
-    });
-    assert_near(
-        since,
-        runs(cluster, job)
-            .next()
-            .expect("it has started")
-            .started_at,
-        ideal,
-    );
-}
+use crate::plans::*;
 
 #[test]
 fn narrow_chunks_go_to_the_idle_worker_beside_a_wide_one() {
@@ -126,11 +47,10 @@ fn a_higher_priority_gets_the_next_free_resources() {
 }
 
 #[test]
-fn prefetching_does_not_starve_an_account_with_an_equal_share() {
+fn prefetching_does_not_starve_an_account_with_a_smaller_share() {
     let mut cluster = cluster_of(1, 8);
     let [ann, bob] = ["ann", "bob"].map(|name| cluster.add_account(name));
     cluster.submit(of(bob, array(4, 1.0, 100.0)));
-    // Ann's share stays at one half when one of her short chunks ends.
     let mut half_of_the_memory = of(ann, array(1, 1.0, 100.0));
     half_of_the_memory.spec.limits.memory = Some(32 * GIB);
     cluster.submit(half_of_the_memory);
@@ -187,54 +107,6 @@ fn only_an_urgent_job_crosses_accounts() {
 }
 
 #[test]
-fn a_broken_worker_fails_few_chunks_and_none_with_retries() {
-    for (retries, failed_max) in [(0, 15), (3, 0)] {
-        let mut hardware = vec![Hardware::with_cpus(4); 4];
-        hardware[2].is_broken = true;
-        let mut cluster = Scenario::calm(hardware);
-        let mut plan = array(120, 1.0, 3.0);
-        plan.spec.retry.count = retries;
-        let job = cluster.submit(plan);
-        cluster.run(10 * SECOND);
-        let paused = cluster.load_balancer().core.explain(job).paused_workers;
-        assert_eq!(
-            paused
-                .iter()
-                .map(|worker| &worker.name[..])
-                .collect::<Vec<_>>(),
-            ["w3"]
-        );
-        cluster.until_ended(job);
-        assert!(
-            failed(&cluster, job, 120) <= failed_max,
-            "{} failed",
-            failed(&cluster, job, 120)
-        );
-
-        let second = cluster.submit(array(120, 1.0, 1.0));
-        cluster.run(3 * SECOND);
-        assert!(cluster.load_balancer().core.explain(second).paused_workers[0].is_suspect);
-    }
-}
-
-#[test]
-fn a_broken_job_fails_at_full_speed() {
-    for workers in [1, 2, 5] {
-        let mut cluster = cluster_of(workers, 4);
-        let mut plan = array(200 * workers as u32, 1.0, 0.1);
-        plan.behaviour.fail_per_mille = 1_000;
-        let since = cluster.world.now;
-        let job = cluster.submit(plan);
-        cluster.until_ended(job);
-        assert!(
-            cluster.world.now.since(since) < 6 * SECOND,
-            "{:?}",
-            cluster.world.now.since(since)
-        );
-    }
-}
-
-#[test]
 fn chunks_that_end_in_time_fill_the_room_that_is_kept_for_a_wide_one() {
     let mut cluster = cluster_of(1, 8);
     let since = cluster.world.now;
@@ -252,12 +124,13 @@ fn chunks_that_end_in_time_fill_the_room_that_is_kept_for_a_wide_one() {
             .as_deref(),
         Some("w1")
     );
-    assert_eq!(
+    assert!(matches!(
         cluster.load_balancer().core.explain(unlimited).obstacle,
         Obstacle::Kept {
-            worker: "w1".into()
+            time_limit_ms: Some(5_000..6_100),
+            ..
         }
-    );
+    ));
     assert_starts(&mut cluster, wide, since, 15.0);
 }
 

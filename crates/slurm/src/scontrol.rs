@@ -235,12 +235,15 @@ fn update(context: &Context, words: &[&str]) -> Result<(), Failure> {
         }
         let job = connection.job(&id.job.to_string())?;
         for (key, value) in &settings {
-            changes.push((job.job, step_of(&job, key, value)?));
+            changes.push((job.clone(), step_of(&job, key, value)?));
         }
     }
 
     for (job, step) in changes {
-        connection.change_job(job, step)?;
+        connection.change_job(job.job, step)?;
+        if let Some(warning) = connection.extension_warning(&job, &[step])? {
+            terminal::output::eprint(&format!("scontrol: warning: {warning}\n"));
+        }
     }
     Ok(())
 }

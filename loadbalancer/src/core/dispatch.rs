@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use wire::{Duration, JobId, NodeId};
 
-use super::order::PlaceInLine;
+use super::order::{PlaceInLine, Tier};
 use super::reservation::SEARCH_INTERVAL;
 use super::{LoadBalancer, Timer};
 
@@ -53,7 +53,7 @@ impl LoadBalancer {
         let wakes = [
             // Messages that have arrived meanwhile go first.
             (decisions == DECISIONS_MAX).then(|| self.now + Duration::from_micros(1)),
-            (!self.indexes.reservations.is_empty()).then(|| self.now + SEARCH_INTERVAL),
+            self.has_reservations().then(|| self.now + SEARCH_INTERVAL),
             self.log.delays.first().map(|(until, _)| *until),
             self.indexes.pause_ends.first().map(|(until, _)| *until),
         ];
@@ -109,6 +109,11 @@ impl LoadBalancer {
                 Some(placing) => self.start_or_reserve(placing),
                 None => drop(self.indexes.order.fresh_shapes.remove(&shape)),
             }
+        } else if !self.indexes.preemptible_in_pools.is_empty()
+            && let Some(first) = self.next_reserver()
+        {
+            // Only a job that reserves a pool stops its preemptible holders.
+            self.reserve(first);
         } else {
             return false;
         }
@@ -171,7 +176,19 @@ impl LoadBalancer {
         let vacancy = self.vacancy(node).expect("the worker has room");
         let order = &self.indexes.order;
 
-        let mut count = self.count_for(&vacancy, view, job).min(view.allowance());
+        let mut count = self.count_for(&vacancy, view).min(view.allowance());
+        // Another worker may have idle room, or younger chunks to preempt.
+        count = count.min(vacancy.count_idle(view).max(1));
+
+        let without_backfill = self.count_without_backfill(&vacancy, view);
+        if without_backfill > 0 {
+            count = count.min(without_backfill);
+        }
+
+        let rank = view.listed.as_ref().expect("the job waits").rank;
+        if rank.tier == Tier::Overdue {
+            count = 1;
+        }
         // Its first chunk moves it behind the account's jobs that hold nothing.
         if count > 1 && view.holding == 0 && order.queues(account).flatten().nth(1).is_some() {
             count = 1;
@@ -180,19 +197,16 @@ impl LoadBalancer {
         if count > 1
             && let Some(rival) = self.first_job(&vacancy, Some(account))
         {
-            let own = order
-                .place(account, view.listed.as_ref().expect("the job waits").rank)
-                .account;
+            let own = order.place(account, rank).account;
             if rival.account.tier <= own.tier {
-                let each = order.share_of(account, &view.need_on(&vacancy.worker.kind).resources);
-                count = count
-                    .min(rival.account.share.saturating_sub(own.share) / each.max(1))
-                    .max(1);
+                let kind = &vacancy.worker.kind;
+                let each = order.share_of(account, kind.worth_of(&view.need_on(kind).resources));
+                let lead = rival.account.share.saturating_sub(own.share) / each.max(1);
+                count = lead.clamp(1, count.into()) as u64;
             }
         }
 
-        self.assign(node, job, count, None);
-        self.indexes.order.on_served(account);
+        self.assign(node, job, count, None, without_backfill == 0);
         self.refresh();
     }
 }

@@ -4,14 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::explanation::{Explanation, Obstacle, PausedWorker, RefusingWorker};
-use wire::quota::LimitKind;
 use wire::resources::ResourceName;
-use wire::{ErrorCode, ExplainJob, JobExplained, JobId, Kind, NodeId, PeerId, Record, error_frame};
+use wire::{
+    Duration, ErrorCode, ExplainJob, JobExplained, JobId, Kind, NodeId, PeerId, Record, error_frame,
+};
 
 use super::indexes::rank_of;
+use super::limits::Quota;
 use super::log_view::JobView;
+use super::order::PlaceInLine;
 use super::worker_view::WorkerView;
-use super::{Action, LoadBalancer};
+use super::{Action, LoadBalancer, backfill};
 
 /// Maximum number of workers in each list of an answer.
 const PAUSED_MAX: usize = 16;
@@ -65,19 +68,19 @@ impl LoadBalancer {
 
         let order = &self.indexes.order;
         let account = view.owner.account;
-        let place = order.place(account, rank_of(job, view));
+        let place = order.place_without_kept(account, rank_of(job, view));
         let ahead = order
             .line()
             .take_while(|rank| **rank < place.account)
             .filter(|rank| rank.account != account);
 
-        let is_paused = |node: &NodeId| view.trials.paused_until(*node).is_some();
-        let paused = view.trials.failing().filter(is_paused).filter_map(|node| {
-            let worker = self.workers.get(&node)?;
+        let failing = self.health.failing.iter().filter(|(_, of)| *of == account);
+        let paused = failing.take(LOOKS_MAX).filter_map(|(node, _)| {
+            let worker = self.workers.get(node).filter(|it| self.may_run(it, view))?;
             Some(PausedWorker {
                 name: worker.full_name(),
-                failures: view.trials.failures(node),
-                is_suspect: self.blames.is_suspect(node, view.buyer_on(&worker.kind)),
+                failures: self.slowing(worker, view)?.failures.len() as u32,
+                is_suspect: self.is_suspect(worker, account),
             })
         });
         let refusing = view
@@ -97,9 +100,10 @@ impl LoadBalancer {
                 .queues(account)
                 .map(|queue| queue.range(..place.job).count() as u64)
                 .sum(),
-            share: order.held_share(account),
-            weight: order.quotas().weight(account),
+            share: order.recent_use().share_of(account),
+            weight: order.limits.quotas.weight(account),
             holding: view.holding,
+            backfilled: view.backfilled,
             kept_worker: None,
             room_in_ms: None,
             paused_workers: paused.take(PAUSED_MAX).collect(),
@@ -107,7 +111,10 @@ impl LoadBalancer {
             refused_by: refused_by.take(PAUSED_MAX).collect(),
         };
 
-        if matches!(explanation.obstacle, Obstacle::Scarce { .. }) {
+        if matches!(
+            explanation.obstacle,
+            Obstacle::Scarce { .. } | Obstacle::KeptForGpus { .. }
+        ) {
             let kept = self
                 .indexes
                 .reservations
@@ -117,16 +124,31 @@ impl LoadBalancer {
                 kept.min_by_key(|worker| self.opening(worker, view).map(|opening| opening.key()));
             let soonest = kept.or_else(|| self.workers.get(self.soonest_workers(job).first()?));
 
-            // A reservation is computed only when another job could take the room. The first job in
-            // order would get it.
-            let is_first = explanation.accounts_ahead == 0 && explanation.jobs_ahead == 0;
-            explanation.kept_worker = soonest
-                .filter(|_| kept.is_some() || is_first)
-                .map(|worker| worker.full_name());
             let at = soonest.and_then(|worker| self.opening(worker, view)?.at);
-            explanation.room_in_ms = at.map(|at| at.since(self.now).as_millis() as u64);
+            let time = at
+                .map(|at| at.since(self.now))
+                .filter(|time| self.stays_first(place, *time));
+
+            explanation.kept_worker = kept.map(|worker| worker.full_name());
+            explanation.room_in_ms = time.map(|time| time.as_millis() as u64);
         }
         explanation
+    }
+
+    /// True if no job that waits now can go before the one at this place within `time`.
+    fn stays_first(&self, place: PlaceInLine, time: Duration) -> bool {
+        let order = &self.indexes.order;
+        let queues = order.queues(place.account.account);
+        let mut others = queues.flatten().filter(|it| it.job != place.job.job);
+
+        order.stays_ahead(place.account, time)
+            && others.all(|other| {
+                let mut idle = *other;
+                if std::mem::take(&mut idle.holds_some) {
+                    idle.turn = self.log.jobs[&other.job].turn;
+                }
+                place.job < idle
+            })
     }
 
     fn obstacle(&self, job: JobId, view: &JobView) -> Obstacle {
@@ -182,8 +204,8 @@ impl LoadBalancer {
             return Obstacle::NoWorker { why };
         }
 
-        self.exceeded_quota(view, &fitting)
-            .unwrap_or_else(|| self.lack_of_room(job, view, &fitting))
+        self.exceeded_quota(job, view, &fitting)
+            .unwrap_or_else(|| self.lack_of_room(view, &fitting))
     }
 
     /// The workers that are most likely to run the job next.
@@ -203,58 +225,61 @@ impl LoadBalancer {
             .collect()
     }
 
-    fn exceeded_quota(&self, view: &JobView, fitting: &[&WorkerView]) -> Option<Obstacle> {
-        let order = &self.indexes.order;
-        let account = view.owner.account;
-        for kind in [LimitKind::Gpus, LimitKind::Cpus]
-            .into_iter()
-            .filter(|_| !view.is_service)
-        {
-            let is_over = |worker: &&WorkerView| {
-                order.count_within(kind, account, &view.need_on(&worker.kind).resources) == 0
-            };
-            if let Some(limit) = order
-                .quotas()
-                .limit(account, kind)
-                .filter(|_| fitting.iter().all(is_over))
-            {
-                return Some(Obstacle::Limit {
-                    kind,
-                    held: order.held_by(account, kind),
-                    limit,
-                });
-            }
-        }
+    fn exceeded_quota(
+        &self,
+        job: JobId,
+        view: &JobView,
+        fitting: &[&WorkerView],
+    ) -> Option<Obstacle> {
+        let limits = &self.indexes.order.limits;
+        let kinds = fitting.iter().map(|worker| &*worker.kind);
+        let cheapest = kinds.min_by_key(|kind| view.shape.billed_cpus_on(kind));
 
-        view.shape
-            .requirements
-            .named
-            .iter()
-            .find_map(|(name, each)| {
-                let size = *order.quotas().pools.get(name)?;
-                let held = order.held_of_pool(name);
-                (size.saturating_sub(held) < *each).then(|| Obstacle::Pool {
-                    name: name.clone(),
-                    held,
-                    size,
+        self.quota_needs(view, cheapest)
+            .into_iter()
+            .find_map(|need| {
+                let kept = limits
+                    .kept_from(&need.quota, &view.shape, view.time_limit(), self.now)
+                    .take_while(|kept| kept.job != job)
+                    .fold(0_u64, |sum, kept| sum.saturating_add(kept.amount));
+                if need.each <= need.free().saturating_sub(kept) {
+                    return None;
+                }
+
+                Some(match need.quota {
+                    Quota::Limit(_, kind) => Obstacle::Limit {
+                        kind,
+                        held: need.held,
+                        limit: need.size,
+                        each: need.each,
+                        kept,
+                    },
+                    Quota::Pool(name) => Obstacle::Pool {
+                        name,
+                        held: need.held,
+                        size: need.size,
+                        kept,
+                    },
                 })
             })
     }
 
-    fn lack_of_room(&self, job: JobId, view: &JobView, fitting: &[&WorkerView]) -> Obstacle {
+    fn lack_of_room(&self, view: &JobView, fitting: &[&WorkerView]) -> Obstacle {
         let mut shortages = BTreeMap::<ResourceName, u64>::new();
         let mut despite_room = None;
         for worker in fitting {
-            if self
-                .vacancy(worker.node)
-                .is_some_and(|vacancy| self.count_for(&vacancy, view, job) > 0)
-            {
+            let vacancy = self.vacancy(worker.node);
+            let vacancy = vacancy.as_ref();
+            if vacancy.is_some_and(|vacancy| self.count_for(vacancy, view) > 0) {
                 return Obstacle::None;
             }
 
-            let room = worker.load.room_for(view.is_service);
+            let room = worker
+                .load
+                .room_for(view.is_service)
+                .for_chunk(view.is_preemptible());
             let need = view.need_on(&worker.kind);
-            let is_kept = self.indexes.reservations.job_of(worker.node).is_some();
+            let opening = vacancy.and_then(|vacancy| vacancy.opening_for(&view.shape));
             if room.count_of(&need) == 0 {
                 // Otherwise the free GPUs are fractions, the free memory is in use, or all slots
                 // are taken.
@@ -270,11 +295,18 @@ impl LoadBalancer {
                     .next()
                     .unwrap_or(hidden);
                 *shortages.entry(name).or_default() += 1;
-            } else if view.trials.paused_until(worker.node).is_some() {
+            } else if vacancy.is_some_and(|vacancy| vacancy.count_by_room(view) == 0) {
+                despite_room.get_or_insert(Obstacle::KeptForGpus {
+                    worker: worker.full_name(),
+                });
+            } else if self.slowing(worker, view).is_some() {
                 despite_room.get_or_insert(Obstacle::Paused);
-            } else if is_kept || !self.log.admits(worker.node, &view.shape) {
+            } else if opening.is_some() || !self.log.admits(worker.node, &view.shape) {
+                let limit = opening
+                    .and_then(|it| backfill::time_limit_max(it.at, view.shape.grace, self.now));
                 despite_room = Some(Obstacle::Kept {
                     worker: worker.full_name(),
+                    time_limit_ms: limit.map(|limit| limit.as_millis() as u64),
                 });
             }
         }

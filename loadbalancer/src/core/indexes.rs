@@ -7,14 +7,14 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::{Instant, JobId, NodeId, Resources};
+use wire::{Instant, JobId, NodeId};
 
 use super::load::{JobLoad, WorkerLoad, freeings};
 use super::log_view::JobView;
-use super::order::{JobRank, Order, Tier, WaitingJob};
+use super::order::{JobRank, Order, Tier, Turn, WaitingJob};
 use super::reservation::KeptWorkers;
 use super::rooms::{ListedRoom, RoomKey, Rooms};
-use super::trials::Trials;
+use super::window::Verdict;
 use super::worker_view::{Silence, UNANSWERED_MAX};
 use super::{LoadBalancer, Timer};
 
@@ -26,8 +26,10 @@ pub struct Indexes {
     pub reservations: KeptWorkers,
     /// Workers whose room may fit a waiting chunk.
     pub fresh_workers: BTreeSet<NodeId>,
-    /// The ends of pauses (see `trials.rs`), at which workers become fresh.
+    /// The ends of pauses (see `health.rs`), at which workers become fresh.
     pub pause_ends: BTreeSet<(Instant, NodeId)>,
+    /// Where preemptible jobs hold a part of a pool of the cluster.
+    pub preemptible_in_pools: BTreeSet<(NodeId, JobId)>,
     pub stale_workers: BTreeSet<NodeId>,
     pub stale_jobs: BTreeSet<JobId>,
     /// True if the jobs were listed when no worker could hold unknown chunks.
@@ -57,18 +59,21 @@ impl LoadBalancer {
 
     /// Drops everything that is derived, after a snapshot or a change of epoch.
     pub(super) fn reset_indexes(&mut self) {
-        self.indexes = Indexes::default();
+        self.indexes = Indexes {
+            order: self.indexes.order.emptied(),
+            ..Indexes::default()
+        };
         self.indexes.order.set_quotas(self.log.quotas.clone());
         for worker in self.workers.values_mut() {
             worker.load = WorkerLoad::default();
             worker.listed = None;
         }
         for view in self.log.jobs.values_mut() {
-            let has_succeeded = view.trials.has_succeeded();
-            view.trials = Trials::default();
-            if has_succeeded {
-                view.trials.on_success();
+            if let Verdict::Open { holding_there, .. } = &mut view.verdict {
+                *holding_there = 0;
             }
+            view.turn = Turn::of(view.number);
+            view.backfilled = 0;
             view.holding = 0;
             view.prefetched = 0;
             view.listed = None;
@@ -89,9 +94,6 @@ impl LoadBalancer {
         while let Some(job) = self.indexes.stale_jobs.pop_first() {
             self.refresh_job(job);
         }
-        self.indexes
-            .order
-            .set_capacity(&self.indexes.rooms.capacity);
     }
 
     fn refresh_worker(&mut self, node: NodeId) {
@@ -104,10 +106,10 @@ impl LoadBalancer {
             .credit
             .as_ref()
             .filter(|_| !is_gone || !worker.held.is_empty());
-        let pools = &self.log.quotas.pools;
         let mut load = credit
-            .map(|credit| worker.compute_load(credit, &self.log, pools))
-            .unwrap_or_else(|| worker.leased_load(&self.log, pools));
+            .map(|credit| worker.compute_load(credit, &self.log))
+            .unwrap_or_else(|| worker.leased_load(&self.log));
+        load.appraise(&worker.kind, &self.log.quotas);
         if worker.unanswered.len() >= UNANSWERED_MAX {
             load.chunks = 0;
         }
@@ -118,7 +120,7 @@ impl LoadBalancer {
         worker.freeings = worker
             .credit
             .as_ref()
-            .map(|credit| freeings(credit, worker.unanswered_ranges(), &worker.load.room))
+            .map(|credit| freeings(credit, worker.unanswered_ranges(), &worker.load))
             .unwrap_or_default();
 
         let holding: usize = worker
@@ -127,15 +129,21 @@ impl LoadBalancer {
             .values()
             .map(|job| job.holding as usize)
             .sum();
+        let room = worker.load.room_for(false);
         let listed = is_usable.then(|| ListedRoom {
             kind: worker.kind.clone(),
-            key: RoomKey::new(&worker.load.room_for(false).free, node),
+            key: RoomKey::new(&room.idle.free, node),
+            key_if_preempted: room
+                .if_preempted
+                .as_ref()
+                .map(|it| RoomKey::new(&it.free, node)),
             drained_at: worker
                 .freeings
                 .last()
                 .map(|last| last.at)
                 .filter(|_| worker.freeings.len() >= holding),
         });
+        let has_come_or_gone = worker.listed.is_some() != is_usable;
         if worker.listed != listed {
             if let Some(room) = &worker.listed {
                 self.indexes.rooms.remove(room);
@@ -157,110 +165,69 @@ impl LoadBalancer {
             self.connected.remove(&node);
         }
 
+        if has_come_or_gone {
+            self.review_soon();
+        }
         self.count_load(node, &before);
+        self.read_streaks(node);
         self.drop_or_schedule(node);
     }
 
     /// Updates the sums in which the load of a worker counts.
     fn count_load(&mut self, node: NodeId, before: &WorkerLoad) {
         let after = &self.workers[&node].load;
-        let is_moved = before.is_shared != after.is_shared;
         let mut changes = BTreeMap::<JobId, [Option<JobLoad>; 2]>::new();
         for (position, (one, other)) in [(before, after), (after, before)].into_iter().enumerate() {
             for (job, load) in one
                 .jobs
                 .iter()
-                .filter(|(job, load)| is_moved || other.jobs.get(job) != Some(load))
+                .filter(|(job, load)| other.jobs.get(job) != Some(load))
             {
                 changes.entry(*job).or_default()[position] = Some(load.clone());
             }
         }
 
-        let is_shared = after.is_shared;
-        let nothing = Resources::default();
         for (job, [old, new]) in changes {
-            let order = &mut self.indexes.order;
-            match (&old, &new) {
-                (Some(old), Some(new)) if !is_moved && old.held == new.held => {}
-                (Some(old), Some(new)) if !is_moved => {
-                    order.change_held(new.account, &old.held, &new.held, is_shared)
-                }
-                _ => {
-                    if let Some(old) = &old {
-                        order.change_held(old.account, &old.held, &nothing, before.is_shared);
-                    }
-                    if let Some(new) = &new {
-                        order.change_held(new.account, &nothing, &new.held, is_shared);
-                    }
-                }
+            let account = old.as_ref().or(new.as_ref()).expect("one is set").account;
+            let old = old.unwrap_or_default();
+            let new = new.unwrap_or_default();
+            self.indexes
+                .order
+                .change_load(account, &old, &new, self.now);
+
+            if new.is_preemptible && !new.held.named.is_empty() {
+                self.indexes.preemptible_in_pools.insert((node, job));
+            } else {
+                self.indexes.preemptible_in_pools.remove(&(node, job));
             }
-            self.count_job_load(node, job, &old.unwrap_or_default(), new.as_ref());
+            self.count_job_load(node, job, &old, &new);
         }
     }
 
-    fn count_job_load(&mut self, node: NodeId, job: JobId, old: &JobLoad, new: Option<&JobLoad>) {
+    fn count_job_load(&mut self, node: NodeId, job: JobId, old: &JobLoad, new: &JobLoad) {
         let Some(view) = self.log.jobs.get_mut(&job) else {
             return;
         };
 
-        let facts = |view: &JobView| {
-            [
-                view.holding > 0,
-                view.allowance() > 0,
-                view.trials.is_at_fault(),
-            ]
-        };
+        let facts = |view: &JobView| [view.holding > 0, view.allowance() > 0];
         let before = facts(view);
-        view.holding =
-            view.holding - u64::from(old.holding) + new.map_or(0, |new| u64::from(new.holding));
-        view.prefetched = view.prefetched - old.prefetched + new.map_or(0, |new| new.prefetched);
-
-        let failures = view.trials.failures(node);
-        view.trials.on_load(
-            node,
-            new,
-            view.holding,
-            self.config.timings.pause_max,
-            self.now,
-        );
+        view.holding = view.holding - u64::from(old.holding) + u64::from(new.holding);
+        view.prefetched = view.prefetched - old.prefetched + new.prefetched;
+        view.backfilled = view.backfilled - u64::from(old.backfilled) + u64::from(new.backfilled);
         if before != facts(view) {
             self.indexes.stale_jobs.insert(job);
         }
 
-        let worker = self.workers.get(&node);
-        let buyer = worker.and_then(|worker| view.buyer_on(&worker.kind));
-        if view.trials.failures(node) > failures {
-            self.indexes
-                .pause_ends
-                .extend(view.trials.paused_until(node).map(|at| (at, node)));
-            if view.trials.has_succeeded() {
-                self.blames
-                    .add(node, buyer, job, view.trials.failures(node), self.now);
-            }
+        if new.has_succeeded {
+            view.verdict = Verdict::Succeeded;
         }
-
-        if new.is_some_and(|new| new.has_succeeded) && !old.has_succeeded {
-            self.blames.on_success(node, buyer, job);
-            self.on_job_succeeded(job);
-        }
-    }
-
-    /// Records that a chunk of the job has succeeded, which blames the workers on which it has only
-    /// failed.
-    pub(super) fn on_job_succeeded(&mut self, job: JobId) {
-        let Some(view) = self.log.jobs.get_mut(&job) else {
-            return;
-        };
-        if view.trials.on_success() {
-            for node in view.trials.failing() {
-                let worker = self.workers.get(&node);
-                let buyer = worker.and_then(|worker| view.buyer_on(&worker.kind));
-                self.blames
-                    .add(node, buyer, job, view.trials.failures(node), self.now);
-                self.indexes
-                    .pause_ends
-                    .extend(view.trials.paused_until(node).map(|at| (at, node)));
-            }
+        if let Verdict::Open {
+            failed_on,
+            holding_there,
+        } = &mut view.verdict
+            && failed_on.contains(&node)
+        {
+            *holding_there = *holding_there - u64::from(old.holding) + u64::from(new.holding);
         }
     }
 
@@ -268,13 +235,21 @@ impl LoadBalancer {
         let Some(view) = self.log.jobs.get(&job) else {
             return;
         };
-        let listed = (view.allowance() > 0 && self.is_known_enough(view)).then(|| WaitingJob {
+        let is_waiting = view.allowance() > 0 && self.is_known_enough(view);
+        let plain_worker = self.worker_without_gpus(view);
+
+        let view = self.log.jobs.get_mut(&job).expect("found above");
+        view.set_plain_worker(plain_worker);
+        view.waiting_since =
+            (is_waiting && view.holding == 0).then(|| view.waiting_since.unwrap_or(self.now));
+        let listed = is_waiting.then(|| WaitingJob {
             account: view.owner.account,
+            number: view.number,
             rank: rank_of(job, view),
             shape: view.shape.clone(),
             time_limit: view.time_limit(),
         });
-        let view = self.log.jobs.get_mut(&job).expect("found above");
+
         let order = &mut self.indexes.order;
         if view.listed != listed {
             if let Some(job) = &view.listed {
@@ -296,8 +271,9 @@ impl LoadBalancer {
         // A silent worker may hold chunks of older jobs, but none of a job that was accepted in our
         // epoch: to assign them, another load balancer would have had to read the log past the
         // entry that made us primary. Its chunks may use up limits and pools, though.
-        let order = &self.indexes.order;
-        let is_bounded = || order.is_limited(view.owner.account) || order.uses_pool(&view.shape);
+        let limits = &self.indexes.order.limits;
+        let is_bounded =
+            || limits.quotas.is_limited(view.owner.account) || limits.uses_pool(&view.shape);
         self.unknown.is_empty() || Some(view.accepted_in_epoch) == self.epoch() && !is_bounded()
     }
 
@@ -307,7 +283,9 @@ impl LoadBalancer {
         let mut holding = BTreeMap::<JobId, u64>::new();
         for (node, worker) in &self.workers {
             for (job, load) in &worker.load.jobs {
-                *cpus.entry(load.account).or_default() += load.held.cpus_milli;
+                if !load.is_preemptible {
+                    *cpus.entry(load.account).or_default() += load.billed_cpus;
+                }
                 *holding.entry(*job).or_default() += u64::from(load.holding);
             }
             if !self.indexes.stale_workers.contains(node) && worker.listed.is_some() {
@@ -316,7 +294,7 @@ impl LoadBalancer {
                     "{node} is listed, but gets no chunks"
                 );
                 let credit = worker.credit.as_ref().expect("a listed worker has credit");
-                let load = worker.compute_load(credit, &self.log, &self.log.quotas.pools);
+                let load = worker.compute_load(credit, &self.log);
                 assert_eq!(
                     worker.load.room_for(false),
                     load.room_for(false),
@@ -362,16 +340,28 @@ impl LoadBalancer {
 }
 
 pub(super) fn rank_of(job: JobId, view: &JobView) -> JobRank {
-    let tier = match view.control.is_urgent {
-        _ if view.is_service => Tier::Service,
-        true => Tier::Urgent,
-        false => Tier::Ordinary,
+    let tier = if view.is_service {
+        Tier::Service
+    } else if view.is_preemptible() {
+        Tier::Preemptible
+    } else if view.control.is_urgent {
+        Tier::Urgent
+    } else if view.is_overdue {
+        Tier::Overdue
+    } else {
+        Tier::Ordinary
     };
+
+    let holds_some = view.holding > 0;
     JobRank {
         tier,
         priority: Reverse(view.control.priority),
-        holds_some: view.holding > 0,
-        number: view.number,
+        holds_some,
+        turn: if holds_some {
+            Turn::of(view.number)
+        } else {
+            view.turn
+        },
         job,
     }
 }

@@ -5,21 +5,29 @@
 
 use std::collections::BTreeMap;
 
-use wire::credit::{ChunkNeed, Credit, WorkerRoom};
+use wire::credit::{ChunkNeed, Credit, SLOTS_MAX, WorkerRoom};
+use wire::job::WorkerKind;
+use wire::quota::Quotas;
 use wire::resources::WHOLE;
 use wire::{AccountId, ChunkRange, Instant, JobId, Resources};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WorkerLoad {
-    pub room: WorkerRoom,
+    pub room: LoadRoom,
     /// The room without the resources of reserved containers that are not running. `None` if there
     /// are none.
-    pub room_beside_services: Option<WorkerRoom>,
+    pub room_beside_services: Option<LoadRoom>,
     /// Number of further chunks that may be sent.
     pub chunks: u64,
     pub jobs: BTreeMap<JobId, JobLoad>,
-    /// True if the worker serves all accounts, so that its load counts towards their shares.
-    pub is_shared: bool,
+}
+
+/// The room of a worker, with and without its preemptible chunks.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct LoadRoom {
+    pub idle: WorkerRoom,
+    /// `None` if it has no preemptible chunks.
+    pub if_preempted: Option<WorkerRoom>,
 }
 
 /// The chunks of one job on one worker. See `JobCredit`.
@@ -30,7 +38,13 @@ pub struct JobLoad {
     pub prefetched: u64,
     /// Of the named amounts, only those from the pools of the cluster.
     pub held: Resources,
-    pub failures: u32,
+    /// What that counts as for limits and for shares, in thousandths of a CPU.
+    pub billed_cpus: u64,
+    pub worth: u64,
+    /// The time by which all have ended, if it is known and they hold a part of a limit or a pool.
+    pub ends_at: Option<Instant>,
+    pub is_preemptible: bool,
+    pub backfilled: u32,
     pub has_succeeded: bool,
 }
 
@@ -46,6 +60,8 @@ pub struct SentRange {
     pub behind: Option<u32>,
     /// The time by which a chunk that starts at once has ended; `None` = it has no time limit.
     pub ends_at: Option<Instant>,
+    /// True if the chunks use room that is kept for another job.
+    pub is_backfill: bool,
 }
 
 /// Resources that become free by a known time.
@@ -53,6 +69,24 @@ pub struct SentRange {
 pub struct Freeing {
     pub at: Instant,
     pub resources: Resources,
+    pub is_preemptible: bool,
+}
+
+impl LoadRoom {
+    /// The room that a chunk can get.
+    pub fn for_chunk(&self, is_preemptible: bool) -> &WorkerRoom {
+        let larger = self.if_preempted.as_ref().filter(|_| !is_preemptible);
+        larger.unwrap_or(&self.idle)
+    }
+
+    pub fn take(&mut self, need: &ChunkNeed, count: u32) {
+        if need.is_preemptible {
+            self.if_preempted.get_or_insert_with(|| self.idle.clone());
+        } else if let Some(room) = &mut self.if_preempted {
+            room.take(need, count);
+        }
+        self.idle.take(need, count);
+    }
 }
 
 impl WorkerLoad {
@@ -67,6 +101,7 @@ impl WorkerLoad {
         } = *sent;
         let of_job = self.jobs.entry(job).or_insert_with(|| JobLoad {
             account: need.account,
+            is_preemptible: need.is_preemptible,
             ..JobLoad::default()
         });
 
@@ -75,6 +110,10 @@ impl WorkerLoad {
         let holding = behind.map_or(range.count, |behind| {
             behind.saturating_sub(of_job.holding).min(range.count)
         });
+        of_job.ends_at = match of_job.holding {
+            0 => sent.ends_at,
+            _ => of_job.ends_at.zip(sent.ends_at).map(|(a, b)| a.max(b)),
+        };
         of_job.holding = of_job.holding.saturating_add(holding);
         of_job.prefetched += u64::from(range.count - holding);
         of_job.held.add(&need.resources, holding.into());
@@ -82,8 +121,23 @@ impl WorkerLoad {
         self.chunks = self.chunks.saturating_sub(range.count.into());
     }
 
+    /// Derives what the chunks count as on a worker of this kind.
+    pub fn appraise(&mut self, kind: &WorkerKind, quotas: &Quotas) {
+        for job in self.jobs.values_mut() {
+            let count = u64::from(job.holding.min(SLOTS_MAX));
+            let each = job.held.part(count);
+            job.billed_cpus = kind.billed_cpus(&each) * count;
+            job.worth = kind.worth_of(&each) * count;
+
+            // Ends move a little with each credit, which must not count as a change of every job.
+            if job.held.named.is_empty() && !quotas.is_limited(job.account) {
+                job.ends_at = None;
+            }
+        }
+    }
+
     /// The room for a chunk.
-    pub fn room_for(&self, is_service: bool) -> &WorkerRoom {
+    pub fn room_for(&self, is_service: bool) -> &LoadRoom {
         self.room_beside_services
             .as_ref()
             .filter(|_| !is_service)
@@ -96,56 +150,67 @@ impl WorkerLoad {
 }
 
 /// When the resources of a worker become free, in order. Only whole GPUs are counted: those that
-/// fractions use become free together, when the last fraction has ended.
+/// fractions use become free together, when the last fraction has ended. The ends of preemptible
+/// fractions count as unknown.
 pub fn freeings<'a>(
     credit: &Credit,
     unanswered: impl Iterator<Item = &'a SentRange>,
-    room: &WorkerRoom,
+    load: &WorkerLoad,
 ) -> Vec<Freeing> {
+    let is_preemptible = |job: JobId| load.jobs.get(&job).is_some_and(|it| it.is_preemptible);
+
     let mut all = Vec::new();
     let mut fractions_end = Some(Instant(0));
-    let mut add = |mut resources: Resources, ends: &mut dyn Iterator<Item = Option<Instant>>| {
-        let is_fraction = !resources.gpus_milli.is_multiple_of(WHOLE);
-        if is_fraction {
-            resources.gpus_milli = 0;
-        }
-        for end in ends {
-            all.extend(end.map(|at| Freeing {
-                at,
-                resources: resources.clone(),
-            }));
+    let mut add =
+        |job: JobId, mut resources: Resources, ends: &mut dyn Iterator<Item = Option<Instant>>| {
+            let is_fraction = !resources.gpus_milli.is_multiple_of(WHOLE);
             if is_fraction {
-                fractions_end = fractions_end.zip(end).map(|(last, end)| last.max(end));
+                resources.gpus_milli = 0;
             }
-        }
-    };
+            for end in ends {
+                all.extend(end.map(|at| Freeing {
+                    at,
+                    resources: resources.clone(),
+                    is_preemptible: is_preemptible(job),
+                }));
+                if is_fraction && !is_preemptible(job) {
+                    fractions_end = fractions_end.zip(end).map(|(last, end)| last.max(end));
+                }
+            }
+        };
 
     for job in credit.jobs.iter().filter(|job| job.holding > 0) {
         let unknown = (job.ends_at.len() < job.holding as usize).then_some(None);
         add(
+            job.job,
             job.held.part(job.holding.into()),
             &mut job.ends_at.iter().copied().map(Some).chain(unknown),
         );
     }
     for sent in unanswered.filter(|sent| sent.behind.is_none()) {
         add(
+            sent.job,
             sent.need.resources.clone(),
             &mut std::iter::repeat_n(sent.ends_at, sent.range.count as usize),
         );
     }
 
     let is_used = |free_milli: u64| free_milli < WHOLE;
-    let used = room
+    let used = load
+        .room
+        .for_chunk(false)
         .devices
         .iter()
         .filter(|device| is_used(device.free_milli))
         .count() as u64
         * WHOLE;
     let whole = credit.jobs.iter().filter(|job| {
-        job.held
-            .part(job.holding.into())
-            .gpus_milli
-            .is_multiple_of(WHOLE)
+        !is_preemptible(job.job)
+            && job
+                .held
+                .part(job.holding.into())
+                .gpus_milli
+                .is_multiple_of(WHOLE)
     });
     let gpus_milli = whole.fold(used, |rest, job| rest.saturating_sub(job.held.gpus_milli));
     if let Some(at) = fractions_end.filter(|at| *at > Instant(0)) {
@@ -155,6 +220,7 @@ pub fn freeings<'a>(
                 gpus_milli,
                 ..Resources::default()
             },
+            is_preemptible: false,
         });
     }
 

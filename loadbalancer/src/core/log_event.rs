@@ -17,6 +17,7 @@ use wire::{
 
 use super::LoadBalancer;
 use super::log_view::{JobView, KnownEpoch};
+use super::window::Verdict;
 use super::worker_view::{Claim, HeldState};
 
 impl LoadBalancer {
@@ -257,6 +258,8 @@ impl LoadBalancer {
         if has_other_pools || !self.unknown.is_empty() {
             self.touch_all();
         } else {
+            // Their loads have ends only for accounts with limits.
+            self.indexes.stale_workers.extend(self.workers.keys());
             self.dispatch_soon();
         }
     }
@@ -274,6 +277,15 @@ impl LoadBalancer {
                 holders.entry(node).or_default().push(*range);
             }
             view.end_chunks(*range);
+        }
+
+        if state == ChunkState::Finished {
+            view.verdict = Verdict::Succeeded;
+            if let Some(node) = holders.keys().next() {
+                self.health
+                    .last_success
+                    .insert(view.owner.account, (self.now, *node));
+            }
         }
 
         let is_stopped = match state {
@@ -306,10 +318,6 @@ impl LoadBalancer {
                 }
             }
             self.on_holding_less(node);
-        }
-
-        if state == ChunkState::Finished {
-            self.on_job_succeeded(job);
         }
     }
 

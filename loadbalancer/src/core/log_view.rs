@@ -18,8 +18,9 @@ use wire::{
 
 use super::holders::ChunkHolders;
 use super::job_data::JobData;
-use super::order::WaitingJob;
-use super::trials::Trials;
+use super::limits::Claimant;
+use super::order::{Turn, WaitingJob};
+use super::window::Verdict;
 
 /// Number of ranges that are looked at for chunks that have not failed on a worker.
 const UNTRIED_LOOKS_MAX: usize = 64;
@@ -154,7 +155,16 @@ pub struct JobView {
     /// Number of its chunks that hold resources, and of those that are prefetched, on all workers.
     pub holding: u64,
     pub prefetched: u64,
-    pub trials: Trials,
+    /// See `JobCredit::backfilled`.
+    pub backfilled: u64,
+    pub verdict: Verdict,
+    pub turn: Turn,
+    /// Since when it has been in the order without holding anything.
+    pub waiting_since: Option<Instant>,
+    /// See `review.rs`.
+    pub is_overdue: bool,
+    /// The worker without GPUs because of which its shape spares GPUs.
+    pub plain_worker: Option<NodeId>,
     /// The workers that cannot run it.
     pub refusals: BTreeMap<NodeId, JobRefusal>,
     pub shortlist: Shortlist,
@@ -225,7 +235,12 @@ impl JobView {
             failed_on: RangeMap::default(),
             holding: 0,
             prefetched: 0,
-            trials: Trials::default(),
+            backfilled: 0,
+            verdict: Verdict::default(),
+            turn: Turn::of(number),
+            waiting_since: None,
+            is_overdue: false,
+            plain_worker: None,
             refusals: BTreeMap::new(),
             shortlist: Shortlist::default(),
             listed: None,
@@ -255,6 +270,39 @@ impl JobView {
 
     pub fn need_on(&self, kind: &WorkerKind) -> ChunkNeed {
         self.shape.need_on(kind, self.owner.account)
+    }
+
+    /// A chunk on a worker of this kind, as limits and pools count it.
+    pub fn claimant<'a>(&'a self, kind: Option<&'a WorkerKind>) -> Claimant<'a> {
+        Claimant {
+            account: self.owner.account,
+            shape: &self.shape,
+            kind,
+        }
+    }
+
+    pub fn is_preemptible(&self) -> bool {
+        self.shape.requirements.is_preemptible
+    }
+
+    /// False if the job may use the room that free GPUs keep, whichever workers there are.
+    pub fn may_spare_gpus(&self) -> bool {
+        self.shape.requirements.gpus_milli == 0
+            && !self.is_preemptible()
+            && !self.is_service
+            && !self.shape.is_checkup()
+    }
+
+    /// False if a reservation on such a worker would keep GPUs idle for a job that fits elsewhere.
+    pub fn may_reserve(&self, kind: &WorkerKind) -> bool {
+        !self.shape.spares_gpus || kind.total.gpus_milli == 0
+    }
+
+    pub fn set_plain_worker(&mut self, node: Option<NodeId>) {
+        self.plain_worker = node;
+        if self.shape.spares_gpus != node.is_some() {
+            Rc::make_mut(&mut self.shape).spares_gpus = node.is_some();
+        }
     }
 
     pub fn set_control(&mut self, control: JobControl) {
@@ -408,11 +456,8 @@ impl JobView {
             .map(|(range, _)| range)
     }
 
-    /// The lowest unheld chunks for a worker. `holding` of the job's chunks are there already. If
-    /// others are elsewhere, they are left the chunks that have failed on this worker.
-    pub fn next_in_order(&self, node: NodeId, holding: u32) -> Option<ChunkRange> {
-        let is_choosy =
-            self.holding > u64::from(holding) || self.trials.paused_until(node).is_some();
+    /// The lowest unheld chunks for a worker. If `is_choosy`, those that have failed there come last.
+    pub fn next_in_order(&self, node: NodeId, is_choosy: bool) -> Option<ChunkRange> {
         let untried = if is_choosy {
             self.untried_range(node)
         } else {

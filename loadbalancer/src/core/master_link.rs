@@ -1,9 +1,10 @@
 //! Registration with the masters, and heartbeats to all of them.
 
+use wire::recent_use::RecentUse;
 use wire::suspicion::{Suspicion, Suspicions};
 use wire::{
-    FixedPart, Instant, LoadBalancerHeartbeat, MasterLink, NodeHello, NodeId, NodeNames,
-    NodeWelcome, PeerId, Record, Role, Writer,
+    FixedPart, Instant, LeaderHeartbeat, LoadBalancerHeartbeat, MasterLink, NodeHello, NodeId,
+    NodeNames, NodeWelcome, PeerId, Record, Role, Writer,
 };
 
 use super::{Action, CoreConfig, LoadBalancer, Timer};
@@ -53,18 +54,46 @@ impl LoadBalancer {
         }
     }
 
+    pub(super) fn on_leader_heartbeat(
+        &mut self,
+        from: PeerId,
+        heartbeat: &LeaderHeartbeat,
+        body: &[u8],
+    ) {
+        self.masters.on_leader_heartbeat(from, heartbeat, self.now);
+
+        if heartbeat.is_leader
+            && self.masters.contains(from)
+            && let Ok(published) = RecentUse::from_record_lenient(body)
+        {
+            self.indexes.order.set_recent_use(published, self.now);
+            self.find_overdue();
+        }
+    }
+
     /// Sends a heartbeat to every master, since any of them may lead next and should know this boot
     /// by then.
     pub(super) fn send_heartbeat(&mut self) {
-        self.blames.expire(self.now);
+        self.health.failing.retain(|(node, account)| {
+            let worker = self.workers.get(node);
+            worker.is_some_and(|it| it.failing_for(*account).is_some())
+        });
+
         let mut suspects: Vec<NodeId> = Vec::new();
         let mut suspicions = Suspicions::default();
-        for (worker, buyer) in self.blames.suspects() {
-            match buyer {
-                Some(buyer) => suspicions.all.push(Suspicion { worker, buyer }),
-                None => suspects.push(worker),
+        for &(worker, account) in &self.health.failing {
+            let view = &self.workers[&worker];
+            if !self.is_suspect(view, account) {
+                continue;
+            }
+
+            if let Some(buyer) = view.windows[&account].buyer {
+                suspicions.all.push(Suspicion { worker, buyer });
+            } else if view.kind.account.is_none_or(|only| only == account) {
+                suspects.push(worker);
             }
         }
+        suspects.dedup();
         suspects.truncate(SUSPECTS_MAX);
         suspicions.all.truncate(SUSPECTS_MAX);
 

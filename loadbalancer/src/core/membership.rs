@@ -53,12 +53,12 @@ impl LoadBalancer {
         worker.reset_epoch(resend_wait);
         worker.bodies.clear();
         worker.kills.clear();
+        worker.windows.clear();
         worker.silence = Silence::No;
         worker.last_received = self.now;
         worker.next_inventory_request_at = self.now;
         worker.next_loss_at = self.now + STOP_NOTICE_WAIT;
 
-        self.blames.forget(node);
         self.touch_worker(node);
         self.note(format!("new boot {:x} of worker {node}", boot.0));
         true
@@ -347,7 +347,6 @@ impl LoadBalancer {
         self.set_check(node, None);
         self.workers.remove(&node);
         self.deferring.remove(&node);
-        self.blames.forget(node);
     }
 
     /// Asks the leader to record the chunks of the worker's earlier boots as lost. If the worker is

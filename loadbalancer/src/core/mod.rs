@@ -13,14 +13,17 @@
     clippy::match_wildcard_for_single_variants
 )]
 
+mod backfill;
 mod data_table;
 mod dispatch;
 mod epoch;
 mod explain;
+mod health;
 mod holders;
 mod indexes;
 mod invariant;
 mod job_data;
+mod limits;
 mod load;
 mod log_event;
 mod log_view;
@@ -28,15 +31,17 @@ mod master_link;
 mod membership;
 mod order;
 mod placement;
+mod preemption;
 mod prefetch;
 mod report;
 mod reservation;
+mod review;
 mod rooms;
 mod search;
 mod sending;
 mod snapshot;
-mod trials;
 mod watch;
+mod window;
 mod worker_view;
 
 use std::cell::Cell;
@@ -50,9 +55,10 @@ use wire::{
 };
 
 use data_table::DataTable;
+use health::Health;
 use indexes::Indexes;
 use log_view::LogView;
-use trials::Blames;
+use review::OverdueSearch;
 use watch::LogWatch;
 use worker_view::WorkerView;
 
@@ -130,6 +136,8 @@ enum Timer {
     Check,
     /// The grace period has passed, or the leader has not answered the query that follows it.
     Grace,
+    /// Workers have come or gone: review the waiting jobs.
+    Review,
     /// Assign chunks. Every event that adds chunks or capacity sets this timer to now, so that a
     /// turn of the shell's loop dispatches once.
     Dispatch,
@@ -194,7 +202,8 @@ pub struct LoadBalancer {
     /// The time at which each worker is checked next.
     checks: BTreeSet<(Instant, NodeId)>,
     indexes: Indexes,
-    blames: Blames,
+    health: Health,
+    overdue: OverdueSearch,
     data: DataTable,
     /// See `LoadBalancer::steps`.
     steps: Cell<u64>,
@@ -233,7 +242,8 @@ impl LoadBalancer {
             deferring: BTreeSet::new(),
             checks: BTreeSet::new(),
             indexes: Indexes::default(),
-            blames: Blames::default(),
+            health: Health::default(),
+            overdue: OverdueSearch::default(),
             data: DataTable::default(),
             steps: Cell::new(0),
             primary: None,
@@ -319,6 +329,19 @@ impl LoadBalancer {
             .map(|_| kept)
     }
 
+    /// True if a part of a limit or a pool that the job needs is kept for another job. For the
+    /// simulator.
+    pub fn is_behind_kept_quota(&self, job: JobId) -> bool {
+        let limits = &self.indexes.order.limits;
+        self.log.jobs.get(&job).is_some_and(|view| {
+            limits.needs(view.claimant(None)).any(|need| {
+                let mut kept =
+                    limits.kept_from(&need.quota, &view.shape, view.time_limit(), self.now);
+                kept.any(|kept| kept.job != job)
+            })
+        })
+    }
+
     /// The last credit of a worker, and the sequence number that it reflects. For the simulator.
     pub fn credit_of(&self, worker: NodeId) -> Option<(&Credit, u64)> {
         let view = self.workers.get(&worker)?;
@@ -341,6 +364,7 @@ impl LoadBalancer {
             Timer::Watch => self.on_watch_timeout(),
             Timer::Check => self.check_workers(),
             Timer::Grace => self.check_grace_period(),
+            Timer::Review => self.review_jobs(),
             Timer::Dispatch => self.dispatch(),
         }
     }
@@ -376,8 +400,8 @@ impl LoadBalancer {
             ToLoadBalancer::NodeWelcome(welcome, body) => {
                 self.on_node_welcome(from, &welcome, body)
             }
-            ToLoadBalancer::LeaderHeartbeat(heartbeat, _) => {
-                self.masters.on_leader_heartbeat(from, &heartbeat, self.now)
+            ToLoadBalancer::LeaderHeartbeat(heartbeat, body) => {
+                self.on_leader_heartbeat(from, &heartbeat, body)
             }
             ToLoadBalancer::WatchBatch(batch, _) => self.on_watch_batch(from, frame, &batch),
             ToLoadBalancer::Answer(answer, _) => self.on_answer(from, &answer),

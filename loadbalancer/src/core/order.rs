@@ -1,9 +1,11 @@
-//! The order in which waiting jobs are served, and the limits of accounts.
+//! The order in which waiting jobs are served.
 //!
-//! Between accounts, the smallest dominant share of held resources goes first, divided by the
-//! account's weight; ties go to the account that was served longest ago. Within an account the
-//! highest priority goes first, then jobs that hold nothing, then the oldest. Reserved containers
-//! and urgent jobs go before all others.
+//! Tiers go first. Within a tier, accounts are ordered by their recent use, plus what they hold for
+//! a short time ahead, divided by their weight. Ties go to the account that was served longest ago.
+//! Within an account the highest priority goes first, then jobs that hold nothing, then the oldest.
+//!
+//! The masters publish the recent use, but learn of a run up to a minute late. So the time for
+//! which chunks are held is added here too, and the larger number counts.
 //!
 //! The jobs of one account and shape form a queue. A queue that the account's limits stop is
 //! *closed*: it is left out of the indexes, so that no search has to step over it.
@@ -14,15 +16,47 @@ use std::rc::Rc;
 
 use wire::job::JobShape;
 use wire::quota::{LimitKind, Quotas};
+use wire::recent_use::{RecentUse, use_of};
 use wire::resources::WHOLE;
-use wire::{AccountId, Duration, JobId, Resources};
+use wire::{AccountId, Duration, Instant, JobId};
+
+use super::limits::{Claimant, Limits, Quota};
+use super::load::JobLoad;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Tier {
     /// A reserved container. No limit applies to it.
     Service,
     Urgent,
+    /// See `review.rs`.
+    Overdue,
     Ordinary,
+    Preemptible,
+}
+
+const TIERS: [Tier; 5] = [
+    Tier::Service,
+    Tier::Urgent,
+    Tier::Overdue,
+    Tier::Ordinary,
+    Tier::Preemptible,
+];
+
+/// The place of a job that holds nothing among those of equal priority. Each start moves a job
+/// behind one more younger job, so that none waits for the whole of an array.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Turn {
+    /// The number of the job itself, or of the last one that it has let pass.
+    number: u64,
+    /// The value of `Order::starts` at its last start.
+    served: u64,
+}
+
+impl Turn {
+    /// The turn of the job with this number before its first start.
+    pub fn of(number: u64) -> Self {
+        Self { number, served: 0 }
+    }
 }
 
 /// The place of a job among those of its account. The smallest is served first.
@@ -31,7 +65,7 @@ pub struct JobRank {
     pub tier: Tier,
     pub priority: Reverse<i32>,
     pub holds_some: bool,
-    pub number: u64,
+    pub turn: Turn,
     pub job: JobId,
 }
 
@@ -39,8 +73,8 @@ pub struct JobRank {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct AccountRank {
     pub tier: Tier,
-    /// The weighted share, in billionths.
-    pub share: u64,
+    /// Recent use and what is held ahead, in microseconds of a CPU, divided by the weight.
+    pub share: u128,
     /// See `AccountView::served`.
     served: u64,
     pub account: AccountId,
@@ -57,6 +91,7 @@ pub struct PlaceInLine {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WaitingJob {
     pub account: AccountId,
+    pub number: u64,
     pub rank: JobRank,
     pub shape: Rc<JobShape>,
     pub time_limit: Option<Duration>,
@@ -67,22 +102,28 @@ struct ShapeQueue {
     jobs: BTreeSet<JobRank>,
     /// Its entry in `AccountView::heads`; `None` = it is closed.
     head: Option<JobRank>,
+    /// Its entry in `AccountView::firsts`.
+    first: Option<JobRank>,
 }
 
 #[derive(Debug, Default)]
 struct AccountView {
-    /// What its chunks hold on all workers.
-    held: Resources,
-    /// The part of that on workers that serve all accounts.
-    shared: Resources,
-    /// What reservations keep for it.
-    kept: Resources,
+    /// The worth of what its chunks hold, in thousandths of a CPU.
+    held: u64,
+    /// The time up to which that was added to its recent use.
+    counted_at: Instant,
+    /// The worth of what reservations keep for it.
+    kept: u64,
     /// The value of `Order::starts` when it last got chunks.
     served: u64,
-    share: u64,
+    share: u128,
+    /// The numbers of its waiting jobs. Copies of a job share one.
+    numbers: BTreeSet<(u64, JobId)>,
     queues: BTreeMap<Rc<JobShape>, ShapeQueue>,
     /// The first job of each open queue.
     heads: BTreeMap<JobRank, Rc<JobShape>>,
+    /// The first job of each queue, open or closed.
+    firsts: BTreeSet<JobRank>,
     /// Its entries in `Order::line`.
     ranks: Vec<AccountRank>,
 }
@@ -98,11 +139,8 @@ pub struct ShapeView {
 
 #[derive(Debug, Default)]
 pub struct Order {
-    quotas: Quotas,
-    /// The resources of the workers that serve all accounts.
-    capacity: Resources,
-    /// What all chunks hold. Only the amounts from the cluster's pools matter.
-    held: Resources,
+    pub limits: Limits,
+    recent: RecentUse,
     accounts: BTreeMap<AccountId, AccountView>,
     line: BTreeSet<AccountRank>,
     pub shapes: BTreeMap<Rc<JobShape>, ShapeView>,
@@ -118,7 +156,7 @@ impl JobRank {
             tier,
             priority: Reverse(i32::MAX),
             holds_some: false,
-            number: 0,
+            turn: Turn::of(0),
             job: JobId::NIL,
         }
     }
@@ -133,12 +171,20 @@ impl AccountView {
 }
 
 impl Order {
-    pub fn quotas(&self) -> &Quotas {
-        &self.quotas
+    /// An order without jobs and loads, which keeps the recent use of this one.
+    pub fn emptied(&self) -> Self {
+        Self {
+            recent: self.recent.clone(),
+            ..Self::default()
+        }
+    }
+
+    pub fn recent_use(&self) -> &RecentUse {
+        &self.recent
     }
 
     pub fn set_quotas(&mut self, quotas: Quotas) {
-        self.quotas = quotas;
+        self.limits.quotas = quotas;
         for account in self.accounts.keys().copied().collect::<Vec<_>>() {
             self.list_queues(account);
             self.rank_account(account);
@@ -146,26 +192,30 @@ impl Order {
         self.fresh_shapes.extend(self.shapes.keys().cloned());
     }
 
-    pub fn set_capacity(&mut self, capacity: &Resources) {
-        if self.capacity != *capacity {
-            self.capacity = capacity.clone();
-            for account in self.accounts.keys().copied().collect::<Vec<_>>() {
-                self.rank_account(account);
-            }
+    /// Takes the recent use that the masters have published.
+    pub fn set_recent_use(&mut self, published: RecentUse, now: Instant) {
+        let accounts: Vec<AccountId> = self.accounts.keys().copied().collect();
+        for account in &accounts {
+            self.count_use(*account, now);
+        }
+
+        self.recent.merge(published);
+        for account in accounts {
+            self.rank_account(account);
         }
     }
 
     pub fn insert(&mut self, job: &WaitingJob) {
         let WaitingJob {
             account,
+            number,
             rank,
             ref shape,
             time_limit,
         } = *job;
-        self.accounts
-            .entry(account)
-            .or_default()
-            .queues
+        let view = self.accounts.entry(account).or_default();
+        view.numbers.insert((number, rank.job));
+        view.queues
             .entry(shape.clone())
             .or_default()
             .jobs
@@ -182,15 +232,15 @@ impl Order {
     pub fn remove(&mut self, job: &WaitingJob) {
         let WaitingJob {
             account,
+            number,
             rank,
             ref shape,
             time_limit,
         } = *job;
-        let queue = self
-            .accounts
-            .get_mut(&account)
-            .and_then(|view| view.queues.get_mut(shape));
-        queue
+        let view = self.accounts.entry(account).or_default();
+        view.numbers.remove(&(number, rank.job));
+        view.queues
+            .get_mut(shape)
             .expect("a waiting job is in its queue")
             .jobs
             .remove(&rank);
@@ -207,54 +257,109 @@ impl Order {
         }
     }
 
-    /// Records that an account holds `after` instead of `before` on some worker.
-    pub fn change_held(
+    /// Records that a job of this account has the load `after` instead of `before` on some worker.
+    pub fn change_load(
         &mut self,
         account: AccountId,
-        before: &Resources,
-        after: &Resources,
-        is_shared: bool,
+        before: &JobLoad,
+        after: &JobLoad,
+        now: Instant,
     ) {
-        let view = self.accounts.entry(account).or_default();
-        for sum in [&mut self.held, &mut view.held]
-            .into_iter()
-            .chain(is_shared.then_some(&mut view.shared))
+        self.limits.remove(before);
+        self.limits.add(after);
+        if before.held == after.held
+            && before.worth == after.worth
+            && before.billed_cpus == after.billed_cpus
         {
-            sum.subtract(before, 1);
-            sum.add(after, 1);
+            return;
         }
-        if self.is_limited(account) {
+
+        let view = self.count_use(account, now);
+        view.held = view.held - before.worth + after.worth;
+        if self.limits.quotas.is_limited(account) {
             self.list_queues(account);
+            if after.billed_cpus < before.billed_cpus {
+                self.freshen_account(account);
+            }
         }
         self.rank_account(account);
-        let is_freed = |name: &String| after.named.get(name) < before.named.get(name);
-        if before.named.keys().any(is_freed) {
-            let uses_pool = |shape: &&Rc<JobShape>| shape.requirements.named.keys().any(is_freed);
-            self.fresh_shapes
-                .extend(self.shapes.keys().filter(uses_pool).cloned());
+
+        for (name, amount) in &before.held.named {
+            if after.held.named.get(name) < Some(amount) {
+                self.freshen_pool(name);
+            }
         }
     }
 
-    /// Counts a reservation towards the account's share.
-    pub fn keep(&mut self, account: AccountId, resources: &Resources) {
-        self.accounts
-            .entry(account)
-            .or_default()
-            .kept
-            .add(resources, 1);
+    /// Adds what the account has held until now to its recent use.
+    fn count_use(&mut self, account: AccountId, now: Instant) -> &mut AccountView {
+        let view = self.accounts.entry(account).or_default();
+        self.recent
+            .add(account, view.held, now.since(view.counted_at));
+        view.counted_at = now;
+        view
+    }
+
+    /// Makes the shapes of the account's open queues fresh.
+    pub fn freshen_account(&mut self, account: AccountId) {
+        if let Some(view) = self.accounts.get(&account) {
+            self.fresh_shapes.extend(view.heads.values().cloned());
+        }
+    }
+
+    fn freshen_pool(&mut self, name: &str) {
+        let shapes = self.shapes.keys();
+        let of_pool = shapes.filter(|shape| shape.requirements.named.contains_key(name));
+        self.fresh_shapes.extend(of_pool.cloned());
+    }
+
+    /// Ends all reservations in limits and pools.
+    pub fn release_quotas(&mut self) {
+        for quota in self.limits.release() {
+            match quota {
+                Quota::Limit(account, _) => self.freshen_account(account),
+                Quota::Pool(name) => self.freshen_pool(&name),
+            }
+        }
+    }
+
+    /// Counts a reservation of this worth as held by the account.
+    pub fn keep(&mut self, account: AccountId, worth: u64) {
+        self.accounts.entry(account).or_default().kept += worth;
         self.rank_account(account);
     }
 
     /// Ends the counting of all reservations of an account.
     pub fn stop_keeping(&mut self, account: AccountId) {
-        self.accounts.entry(account).or_default().kept = Resources::default();
+        self.accounts.entry(account).or_default().kept = 0;
         self.rank_account(account);
     }
 
-    pub fn on_served(&mut self, account: AccountId) {
+    /// Records that the account's job with this turn got chunks, and returns its next turn.
+    pub fn on_served(&mut self, account: AccountId, turn: Turn) -> Turn {
         self.starts += 1;
-        self.accounts.entry(account).or_default().served = self.starts;
+        let view = self.accounts.entry(account).or_default();
+        view.served = self.starts;
+
+        let mut younger = view
+            .numbers
+            .range((turn.number.saturating_add(1), JobId::NIL)..);
+        let number = younger.next().map_or(turn.number, |(number, _)| *number);
         self.rank_account(account);
+        Turn {
+            number,
+            served: self.starts,
+        }
+    }
+
+    /// False if the account's limits allow no further chunk of this shape on any worker.
+    fn is_open(&self, account: AccountId, shape: &JobShape) -> bool {
+        let mut needs = self.limits.needs(Claimant {
+            account,
+            shape,
+            kind: None,
+        });
+        needs.all(|need| matches!(need.quota, Quota::Pool(_)) || need.each <= need.free())
     }
 
     fn list_queues(&mut self, account: AccountId) {
@@ -265,26 +370,25 @@ impl Order {
             .collect::<Vec<_>>()
         {
             self.list_queue(account, &shape);
-            // How much of the limit such a chunk needs depends on its worker.
-            if shape.requirements.is_exclusive {
-                self.fresh_shapes.insert(shape);
-            }
         }
     }
 
     /// Opens or closes a queue, and updates its head.
     fn list_queue(&mut self, account: AccountId, shape: &Rc<JobShape>) {
-        let is_within_limits = self.count_within_limits(account, &shape.resources()) > 0;
+        let is_within_limits = self.is_open(account, shape);
         let view = self
             .accounts
             .get_mut(&account)
             .expect("the account has a queue");
         let queue = view.queues.get_mut(shape).expect("the queue exists");
-        let head = queue
-            .jobs
-            .first()
-            .copied()
-            .filter(|head| is_within_limits || head.tier == Tier::Service);
+
+        let first = queue.jobs.first().copied();
+        if let Some(before) = std::mem::replace(&mut queue.first, first) {
+            view.firsts.remove(&before);
+        }
+        view.firsts.extend(first);
+
+        let head = first.filter(|head| is_within_limits || head.tier == Tier::Service);
         let before = std::mem::replace(&mut queue.head, head);
         if queue.jobs.is_empty() {
             view.queues.remove(shape);
@@ -312,23 +416,15 @@ impl Order {
 
     /// Updates the account's share and its entries in `line`.
     fn rank_account(&mut self, account: AccountId) {
-        let view = self
-            .accounts
-            .get_mut(&account)
-            .expect("the account is known");
-        let mut counted = Resources {
-            named: BTreeMap::new(),
-            ..view.shared
-        };
-        counted.add(&view.kept, 1);
-        view.share = weighted(
-            counted.dominant_share(&self.capacity),
-            self.quotas.weight(account),
-        );
+        let view = &self.accounts[&account];
+        let share = self.past_share(account) + self.share_of(account, view.held + view.kept);
+
+        let view = self.accounts.entry(account).or_default();
+        view.share = share;
         for rank in view.ranks.drain(..) {
             self.line.remove(&rank);
         }
-        for tier in [Tier::Service, Tier::Urgent, Tier::Ordinary] {
+        for tier in TIERS {
             if view.heads_of(tier).next().is_some() {
                 let rank = AccountRank {
                     tier,
@@ -350,6 +446,14 @@ impl Order {
     /// The first job and the shape of each open queue of an account and tier, in order.
     pub fn heads(&self, of: &AccountRank) -> impl Iterator<Item = (&JobRank, &Rc<JobShape>)> {
         self.accounts[&of.account].heads_of(of.tier)
+    }
+
+    /// The first job of each queue of an account, also of the closed ones, in order.
+    pub fn firsts(&self, account: AccountId) -> impl Iterator<Item = &JobRank> {
+        self.accounts
+            .get(&account)
+            .into_iter()
+            .flat_map(|view| &view.firsts)
     }
 
     /// The jobs of one queue, in order.
@@ -385,89 +489,46 @@ impl Order {
         }
     }
 
-    /// The dominant share that an account holds, without weight and reservations, in billionths.
-    pub fn held_share(&self, account: AccountId) -> u64 {
-        self.accounts
-            .get(&account)
-            .map_or(0, |view| view.shared.dominant_share(&self.capacity))
+    /// The share that the account would have without any chunks.
+    fn past_share(&self, account: AccountId) -> u128 {
+        self.weighted(account, self.recent.of(account))
     }
 
-    /// By how much one chunk can raise the weighted share of its account.
-    pub fn share_of(&self, account: AccountId, need: &Resources) -> u64 {
-        weighted(
-            need.dominant_share(&self.capacity),
-            self.quotas.weight(account),
-        )
+    /// By how much chunks of this worth raise the share of their account when they start.
+    pub fn share_of(&self, account: AccountId, worth: u64) -> u128 {
+        self.weighted(account, use_of(worth, self.recent.step()))
     }
 
-    pub fn is_limited(&self, account: AccountId) -> bool {
-        [LimitKind::Cpus, LimitKind::Gpus]
-            .into_iter()
-            .any(|kind| self.quotas.limit(account, kind).is_some())
+    fn weighted(&self, account: AccountId, used: u64) -> u128 {
+        u128::from(used) * u128::from(WHOLE) / u128::from(self.limits.quotas.weight(account))
     }
 
-    /// True if the account holds more than a limit allows, because that limit was lowered.
-    pub fn is_over_limit(&self, account: AccountId) -> bool {
-        let is_over = |kind| {
-            self.quotas
-                .limit(account, kind)
-                .is_some_and(|limit| limit < self.held_by(account, kind))
-        };
-        is_over(LimitKind::Cpus) || is_over(LimitKind::Gpus)
+    /// The place that a job had before its account made reservations.
+    pub fn place_without_kept(&self, account: AccountId, job: JobRank) -> PlaceInLine {
+        let held = self.accounts.get(&account).map_or(0, |view| view.held);
+        let mut place = self.place(account, job);
+        place.account.share = self.past_share(account) + self.share_of(account, held);
+        place
     }
 
-    pub fn uses_pool(&self, shape: &JobShape) -> bool {
-        shape
-            .requirements
-            .named
-            .keys()
-            .any(|name| self.quotas.pools.contains_key(name))
-    }
+    /// True if no job that another account has waiting can go before this place within `time`, even
+    /// if all chunks of that account end now.
+    pub fn stays_ahead(&self, own: AccountRank, time: Duration) -> bool {
+        let held = self.accounts.get(&own.account).map_or(0, |view| view.held);
+        let highest = own.share + self.weighted(own.account, use_of(held, time));
+        let halvings = time
+            .as_millis()
+            .div_ceil(self.recent.half_life().as_millis().max(1));
 
-    /// What the account holds of the CPUs or GPUs.
-    pub fn held_by(&self, account: AccountId, kind: LimitKind) -> u64 {
-        self.accounts
-            .get(&account)
-            .map_or(0, |view| limited_amount(&view.held, kind))
-    }
-
-    /// Number of further chunks with this need that one limit of the account allows.
-    pub fn count_within(&self, kind: LimitKind, account: AccountId, need: &Resources) -> u64 {
-        let Some(limit) = self.quotas.limit(account, kind) else {
-            return u64::MAX;
-        };
-        limit
-            .saturating_sub(self.held_by(account, kind))
-            .checked_div(limited_amount(need, kind))
-            .unwrap_or(u64::MAX)
-    }
-
-    pub fn count_within_limits(&self, account: AccountId, need: &Resources) -> u64 {
-        self.count_within(LimitKind::Cpus, account, need)
-            .min(self.count_within(LimitKind::Gpus, account, need))
-    }
-
-    /// What chunks hold of a pool of the cluster.
-    pub fn held_of_pool(&self, name: &str) -> u64 {
-        self.held.named.get(name).copied().unwrap_or(0)
-    }
-
-    /// Number of further chunks of this shape that the pools of the cluster allow.
-    pub fn count_within_pools(&self, shape: &JobShape) -> u64 {
-        let count = |(name, each): (&String, &u64)| {
-            self.quotas
-                .pools
-                .get(name)?
-                .saturating_sub(self.held_of_pool(name))
-                .checked_div(*each)
-        };
-        shape
-            .requirements
-            .named
+        let mut others = self
+            .accounts
             .iter()
-            .filter_map(count)
-            .min()
-            .unwrap_or(u64::MAX)
+            .filter(|(other, _)| **other != own.account);
+        others.all(|(other, view)| {
+            let lowest = self.past_share(*other) >> halvings.min(127);
+            let first = view.firsts.first();
+            first.is_none_or(|first| (own.tier, highest) < (first.tier, lowest))
+        })
     }
 
     /// Panics unless the indexes contain exactly `jobs`, and the accounts hold so many thousandths
@@ -480,6 +541,7 @@ impl Order {
         let mut count = 0;
         for WaitingJob {
             account,
+            number: _,
             rank,
             shape,
             time_limit,
@@ -513,7 +575,7 @@ impl Order {
         );
         for (account, view) in &self.accounts {
             assert_eq!(
-                view.held.cpus_milli,
+                self.limits.held(&Quota::Limit(*account, LimitKind::Cpus)),
                 cpus.get(account).copied().unwrap_or(0),
                 "{account} holds other CPUs"
             );
@@ -523,7 +585,7 @@ impl Order {
                 "{account} is in line exactly while it waits"
             );
             for (shape, queue) in &view.queues {
-                let is_open = self.count_within_limits(*account, &shape.resources()) > 0;
+                let is_open = self.is_open(*account, shape);
                 let head = queue
                     .jobs
                     .first()
@@ -532,17 +594,5 @@ impl Order {
                 assert_eq!(queue.head, head, "a queue of {account} has a wrong head");
             }
         }
-    }
-}
-
-fn weighted(share: u64, weight: u64) -> u64 {
-    share.saturating_mul(WHOLE) / weight
-}
-
-fn limited_amount(resources: &Resources, kind: LimitKind) -> u64 {
-    if kind == LimitKind::Gpus {
-        resources.gpus_milli
-    } else {
-        resources.cpus_milli
     }
 }

@@ -209,7 +209,7 @@ impl LoadBalancer {
             let listed = self.log.jobs.get(&job)?.listed.as_ref()?;
             Some((listed.account, listed.rank.tier, listed.rank.priority))
         };
-        let fits = |vacancy| self.count_for(&vacancy, &self.log.jobs[&other], other) > 0;
+        let fits = |vacancy| self.count_for(&vacancy, &self.log.jobs[&other]) > 0;
         standing(other).is_some()
             && standing(other) == standing(job)
             && self.vacancy(node).is_some_and(fits)

@@ -57,10 +57,7 @@ impl LoadBalancer {
                 return;
             }
 
-            count -= self.assign(node, job, count, Some(behind));
-            self.indexes
-                .order
-                .on_served(self.log.jobs[&job].owner.account);
+            count -= self.assign(node, job, count, Some(behind), false);
             self.refresh();
         }
     }
@@ -78,17 +75,19 @@ impl LoadBalancer {
         let missing = window.saturating_sub(load.prefetched);
         let order = &self.indexes.order;
         // A job that waits for a pool is not among the rivals below.
-        if missing == 0 || missing < window / REFILL_DIVISOR || order.uses_pool(&view.shape) {
+        if missing == 0 || missing < window / REFILL_DIVISOR || order.limits.uses_pool(&view.shape)
+        {
             return None;
         }
 
         let account = view.owner.account;
-        let is_over_limit = order.is_over_limit(account);
-        let heads = order.queues(account).filter_map(|queue| queue.first());
-        let mut earlier = heads.filter(|head| **head < rank);
-        if is_over_limit
+        let is_limited = order.limits.quotas.is_limited(account);
+        let mut needs = order.limits.needs(view.claimant(None));
+        let mut earlier = order.firsts(account).take_while(|first| **first < rank);
+        // An account is above a limit after that was lowered.
+        if needs.any(|need| need.size < need.held)
             || !self.may_run(worker, view)
-            || earlier.any(|it| self.may_run(worker, &self.log.jobs[&it.job]))
+            || earlier.any(|it| is_limited || self.may_run(worker, &self.log.jobs[&it.job]))
         {
             return None;
         }

@@ -1,9 +1,12 @@
 //! Reservations and backfill: a wide chunk must not wait for ever behind narrow ones.
 //!
-//! Before a job overtakes another that fits nowhere, the worker on which that one fits soonest is
-//! kept for it. Chunks go there only if they end before then, or leave enough room. Only the first
-//! waiting job of an account reserves, and a reservation counts towards the account's share, so
-//! accounts take turns.
+//! Before a job overtakes another that cannot start, that one reserves what it lacks: room under its
+//! limits, then in its pools, and then the worker on which it fits soonest. It stops at the first
+//! of these that is not free, and keeps those before. So a job that waits for a limit or a pool
+//! keeps no worker idle, and the next in order may reserve workers.
+//!
+//! Other chunks get kept room only if they leave enough, or are short (`backfill.rs`). Only one job
+//! of an account reserves workers, and these count as held by it, so accounts take turns.
 //!
 //! Nothing is sent for a reservation. Each dispatch starts without any, so they pass to a better
 //! chunk at once.
@@ -11,16 +14,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::credit::ChunkNeed;
+use wire::job::WorkerKind;
 use wire::resources::WHOLE;
 use wire::{AccountId, Duration, Instant, JobId, NodeId, Resources};
 
 use super::LoadBalancer;
+use super::limits::{KeptAmount, QuotaNeed};
 use super::log_view::{JobView, Shortlist};
 use super::order::{PlaceInLine, Tier};
 use super::worker_view::WorkerView;
 
 /// Maximum number of kept workers, and of the jobs per dispatch for which none can be kept.
 const RESERVATIONS_MAX: usize = 32;
+/// Maximum number of such jobs of one account, so that it cannot use up the tries of the others.
+const PASSED_MAX: usize = 16;
 /// Number of workers that a search for the soonest one looks at. It is divided among the kinds that
 /// fit.
 const LOOKS_MAX: usize = 128;
@@ -36,8 +43,8 @@ pub struct KeptWorkers {
     kept: BTreeMap<NodeId, KeptFor>,
     /// Accounts whose first job has all the reservations that it can get.
     served: BTreeSet<(Tier, AccountId)>,
-    /// Jobs that no worker could run now, however long it was kept.
-    hopeless: BTreeSet<JobId>,
+    /// Jobs that reserve no worker: they wait for a limit or a pool, or none could run them.
+    passed: BTreeMap<JobId, AccountId>,
     /// Some of the workers that were fresh at the start.
     changed: Vec<NodeId>,
 }
@@ -56,10 +63,12 @@ pub struct KeptFor {
 pub(super) struct Opening {
     /// `None` = time limits do not say.
     pub at: Option<Instant>,
-    /// The dominant share of the worker that is missing now.
+    /// The dominant share of the worker that is missing now, or if `at` is unknown, after all known
+    /// ends.
     lack: u64,
     /// What will be left then.
     spare: Resources,
+    pub is_preemptible: bool,
 }
 
 impl KeptWorkers {
@@ -78,8 +87,13 @@ impl KeptWorkers {
             .map(|(node, _)| *node)
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.kept.is_empty()
+    /// Lets the account's next job reserve instead of this one.
+    fn pass(&mut self, place: PlaceInLine) {
+        let account = place.account.account;
+        self.passed.insert(place.job.job, account);
+        if self.passed.values().filter(|it| **it == account).count() >= PASSED_MAX {
+            self.served.insert((place.account.tier, account));
+        }
     }
 }
 
@@ -108,6 +122,10 @@ fn in_whole_gpus(need: &ChunkNeed) -> Resources {
 }
 
 impl LoadBalancer {
+    pub(super) fn has_reservations(&self) -> bool {
+        !self.indexes.reservations.kept.is_empty() || self.indexes.order.limits.keeps_any()
+    }
+
     /// Ends all reservations. Their workers become fresh, because their room may go to other chunks
     /// now.
     pub(super) fn release_reservations(&mut self) {
@@ -126,6 +144,7 @@ impl LoadBalancer {
             },
         );
 
+        self.indexes.order.release_quotas();
         for (node, kept) in before.kept {
             self.indexes.order.stop_keeping(kept.account);
             self.indexes.fresh_workers.insert(node);
@@ -137,10 +156,10 @@ impl LoadBalancer {
         let KeptWorkers {
             kept,
             served,
-            hopeless,
+            passed,
             ..
         } = &self.indexes.reservations;
-        if kept.len() >= RESERVATIONS_MAX || served.len() + hopeless.len() >= 2 * RESERVATIONS_MAX {
+        if kept.len() >= RESERVATIONS_MAX || served.len() + passed.len() >= 2 * RESERVATIONS_MAX {
             return None;
         }
 
@@ -150,9 +169,14 @@ impl LoadBalancer {
             .filter(|rank| !served.contains(&(rank.tier, rank.account)))
             .find_map(|rank| {
                 self.count_step();
-                let (job, _) = order
-                    .heads(rank)
-                    .find(|(job, _)| !hopeless.contains(&job.job))?;
+                // A closed queue has no place in the line, so it may be of an earlier tier.
+                let job = order
+                    .firsts(rank.account)
+                    .take_while(|job| job.tier <= rank.tier)
+                    .find(|job| {
+                        !passed.contains_key(&job.job)
+                            && !served.contains(&(job.tier, rank.account))
+                    })?;
                 Some(PlaceInLine {
                     account: *rank,
                     job: *job,
@@ -160,8 +184,82 @@ impl LoadBalancer {
             })
     }
 
-    /// Keeps a worker for the next chunk of a job that fits nowhere.
+    /// Keeps what the next chunk of a job lacks.
     pub(super) fn reserve(&mut self, place: PlaceInLine) {
+        let job = place.job.job;
+        let has_worker = self.indexes.reservations.workers_of(job).next().is_some();
+        if has_worker || !self.reserve_lacking_quota(job) {
+            self.reserve_worker(place);
+        } else {
+            self.indexes.reservations.pass(place);
+        }
+    }
+
+    /// What a chunk of the job needs of limits and pools on a worker of this kind.
+    pub(super) fn quota_needs(&self, view: &JobView, kind: Option<&WorkerKind>) -> Vec<QuotaNeed> {
+        let needs = self.indexes.order.limits.needs(view.claimant(kind));
+        needs.filter(|_| !view.is_service).collect()
+    }
+
+    /// The kind of worker that fits the job, and on which a chunk counts as the fewest CPUs.
+    fn cheapest_kind<'a>(&'a self, view: &'a JobView) -> Option<&'a WorkerKind> {
+        let mut cheapest: Option<&WorkerKind> = None;
+        loop {
+            let least = cheapest.map_or(u64::MAX, |kind| view.shape.billed_cpus_on(kind));
+            let mut cheaper = self.workers_among(view, |kind| {
+                view.may_reserve(kind) && view.shape.billed_cpus_on(kind) < least
+            });
+            match cheaper.next() {
+                Some(worker) => cheapest = Some(&worker.kind),
+                None => return cheapest,
+            }
+        }
+    }
+
+    /// Returns true if the job lacks a limit or a pool. Unless an earlier job waits for that one,
+    /// it is kept, with those before it.
+    fn reserve_lacking_quota(&mut self, job: JobId) -> bool {
+        let view = &self.log.jobs[&job];
+        if self.quota_needs(view, None).is_empty() {
+            return false;
+        }
+        let Some(kind) = self.cheapest_kind(view) else {
+            return true;
+        };
+
+        let limits = &self.indexes.order.limits;
+        let needs = self.quota_needs(view, Some(kind));
+        let Some(position) = needs.iter().position(|need| limits.lack(need) > 0) else {
+            return false;
+        };
+        let lacking = &needs[position];
+        if lacking.free() < limits.kept(&lacking.quota) {
+            return true;
+        }
+
+        let freed_at = limits.freed_at(&lacking.quota, limits.lack(lacking));
+        self.preempt_for_pools(job, &needs);
+        self.keep_quotas(job, &needs[..position], Some(self.now));
+        self.keep_quotas(job, &needs[position..=position], freed_at);
+        true
+    }
+
+    /// A quota that the job has already is needed now. If a short chunk took it, the job would stop
+    /// reserving what comes after it.
+    fn keep_quotas(&mut self, job: JobId, needs: &[QuotaNeed], needed_at: Option<Instant>) {
+        for need in needs {
+            let kept = KeptAmount {
+                job,
+                amount: need.each,
+                needed_at,
+                is_preemptible: self.log.jobs[&job].is_preemptible(),
+            };
+            self.indexes.order.limits.keep(need.quota.clone(), kept);
+        }
+    }
+
+    /// Keeps a worker for the next chunk of a job that fits nowhere.
+    fn reserve_worker(&mut self, place: PlaceInLine) {
         let job = place.job.job;
         let account = place.account.account;
         if self.log.jobs[&job].shortlist.search_at <= self.now {
@@ -174,7 +272,7 @@ impl LoadBalancer {
 
         let view = &self.log.jobs[&job];
         let reservations = &self.indexes.reservations;
-        let wanted = self.reservations_wanted(view, account);
+        let wanted = self.reservations_wanted(view);
         let count = reservations.workers_of(job).count() as u64;
 
         let judge = |node: &NodeId| {
@@ -195,13 +293,17 @@ impl LoadBalancer {
             let is_hopeless = wanted == 0 || count == 0 && view.shortlist.nodes.is_empty();
             let reservations = &mut self.indexes.reservations;
             if is_hopeless {
-                reservations.hopeless.insert(job);
+                reservations.pass(place);
             } else {
                 reservations.served.insert((place.job.tier, account));
             }
             return;
         };
 
+        if count == 0 {
+            let needs = self.quota_needs(view, Some(&self.workers[&node].kind));
+            self.keep_quotas(job, &needs, Some(self.now));
+        }
         self.keep_worker(node, job, account);
         if count + 1 == wanted {
             self.indexes
@@ -216,25 +318,21 @@ impl LoadBalancer {
     }
 
     /// Number of the job's chunks that could start if workers had room for them.
-    fn reservations_wanted(&self, view: &JobView, account: AccountId) -> u64 {
-        let order = &self.indexes.order;
-        let within_limits = if view.is_service {
-            u64::MAX
-        } else {
-            order.count_within_limits(account, &view.shape.resources())
-        };
-        view.allowance()
-            .min(within_limits)
-            .min(order.count_within_pools(&view.shape))
+    fn reservations_wanted(&self, view: &JobView) -> u64 {
+        let wanted = if view.is_overdue { 1 } else { view.allowance() };
+        if view.is_service {
+            return wanted;
+        }
+        wanted.min(self.indexes.order.limits.count_free(view.claimant(None)))
     }
 
-    /// Records a reservation. On a shared worker, it counts towards the share of the account.
+    /// Records a reservation, which counts as held by the account.
     fn keep_worker(&mut self, node: NodeId, job: JobId, account: AccountId) {
         let worker = &self.workers[&node];
-        if worker.kind.account.is_none() {
-            let need = self.log.jobs[&job].need_on(&worker.kind);
-            self.indexes.order.keep(account, &need.resources);
-        }
+        let need = self.log.jobs[&job].need_on(&worker.kind);
+        self.indexes
+            .order
+            .keep(account, worker.kind.worth_of(&need.resources));
 
         let kept = KeptFor {
             job,
@@ -251,7 +349,7 @@ impl LoadBalancer {
         let demand = self.demand(view);
         let kinds = self.indexes.rooms.serving(view.owner.account);
         let kinds: Vec<_> = kinds
-            .filter(|(kind, _)| demand.misfits_of(kind).next().is_none())
+            .filter(|(kind, _)| view.may_reserve(kind) && demand.misfits_of(kind).next().is_none())
             .collect();
 
         // The workers that a job names may be anywhere in the index.
@@ -293,7 +391,8 @@ impl LoadBalancer {
         if worker.listed.is_none()
             || !self.may_run(worker, view)
             || self.count_admitted(worker, view) == 0
-            || view.trials.paused_until(worker.node).is_some()
+            || !view.may_reserve(&worker.kind)
+            || self.slowing(worker, view).is_some()
         {
             return None;
         }
@@ -309,13 +408,17 @@ impl LoadBalancer {
             || self
                 .indexes
                 .order
-                .count_within_limits(chunk.account, &chunk.resources)
+                .limits
+                .count_free(view.claimant(Some(&worker.kind)))
                 > 0;
         if !total.covers(&need) || !is_within_limits {
             return None;
         }
 
-        let room = worker.load.room_for(view.is_service);
+        let room = worker
+            .load
+            .room_for(view.is_service)
+            .for_chunk(chunk.is_preemptible);
         let mut free = room.free.clone();
         free.gpus_milli = room
             .devices
@@ -326,12 +429,11 @@ impl LoadBalancer {
         if chunk.is_memory_reserved {
             free.memory = free.memory.saturating_sub(room.memory_in_use);
         }
-        let mut missing = need.clone();
-        missing.subtract(&free, 1);
 
         let mut later = free.clone();
         let mut at = self.now;
-        for freeing in &worker.freeings {
+        let freeings = worker.freeings.iter();
+        for freeing in freeings.filter(|it| chunk.is_preemptible || !it.is_preemptible) {
             if freeing.at > at && later.covers(&need) {
                 break;
             }
@@ -350,12 +452,17 @@ impl LoadBalancer {
             return None;
         }
 
-        let mut spare = if at.is_some() { later } else { free };
+        // Backfilled chunks must not make the worker look worse, or the reservation would move.
+        let mut missing = need.clone();
+        missing.subtract(if at.is_some() { &free } else { &later }, 1);
+
+        let mut spare = later;
         spare.subtract(&need, 1);
         Some(Opening {
             at,
             lack: missing.dominant_share(&worker.kind.total),
             spare,
+            is_preemptible: chunk.is_preemptible,
         })
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use wire::job::WorkerKind;
+use wire::job::{JobShape, WorkerKind};
 use wire::{AccountId, Instant, NodeId, Resources};
 
 /// The free resources of a worker. The worker with the smallest key that has room is the best fit.
@@ -20,6 +20,8 @@ pub struct RoomKey {
 pub struct ListedRoom {
     pub kind: Rc<WorkerKind>,
     pub key: RoomKey,
+    /// The room without its preemptible chunks, if it has any.
+    pub key_if_preempted: Option<RoomKey>,
     /// The time by which all its chunks have ended, if that is known.
     pub drained_at: Option<Instant>,
 }
@@ -28,14 +30,13 @@ pub struct ListedRoom {
 #[derive(Debug, Default)]
 pub struct KindView {
     by_room: BTreeSet<RoomKey>,
+    by_room_if_preempted: BTreeSet<RoomKey>,
     by_drain: BTreeSet<(Instant, NodeId)>,
 }
 
 #[derive(Debug, Default)]
 pub struct Rooms {
     pub kinds: BTreeMap<Rc<WorkerKind>, KindView>,
-    /// The CPUs, memory and GPUs of the workers that serve all accounts.
-    pub capacity: Resources,
 }
 
 impl RoomKey {
@@ -55,15 +56,7 @@ impl Rooms {
         kind.by_room.insert(room.key);
         kind.by_drain
             .extend(room.drained_at.map(|at| (at, room.key.node)));
-        if room.kind.account.is_none() {
-            self.capacity.add(
-                &Resources {
-                    named: BTreeMap::new(),
-                    ..room.kind.total
-                },
-                1,
-            );
-        }
+        kind.by_room_if_preempted.extend(room.key_if_preempted);
     }
 
     pub fn remove(&mut self, room: &ListedRoom) {
@@ -72,14 +65,14 @@ impl Rooms {
             .get_mut(&room.kind)
             .expect("a listed worker has a kind");
         kind.by_room.remove(&room.key);
+        if let Some(key) = &room.key_if_preempted {
+            kind.by_room_if_preempted.remove(key);
+        }
         if let Some(at) = room.drained_at {
             kind.by_drain.remove(&(at, room.key.node));
         }
         if kind.by_room.is_empty() {
             self.kinds.remove(&room.kind);
-        }
-        if room.kind.account.is_none() {
-            self.capacity.subtract(&room.kind.total, 1);
         }
     }
 
@@ -106,36 +99,58 @@ impl Rooms {
 }
 
 impl KindView {
-    /// The workers that have at least these CPUs, memory and GPUs free, the best fit first. It
-    /// skips all workers with the same lack in one step.
-    pub fn with_room(&self, need: &Resources) -> impl Iterator<Item = NodeId> + use<'_> {
-        let least = RoomKey::new(need, NodeId::NIL);
-        let mut rest = self.by_room.range(least..);
-        std::iter::from_fn(move || {
-            loop {
-                let key = *rest.next()?;
-                let next = if key.cpus_milli < least.cpus_milli {
-                    RoomKey {
-                        gpus_milli: key.gpus_milli,
-                        ..least
-                    }
-                } else if key.memory < least.memory {
-                    RoomKey {
-                        memory: least.memory,
-                        node: NodeId::NIL,
-                        ..key
-                    }
-                } else {
-                    return Some(key.node);
-                };
-                rest = self.by_room.range(next..);
-            }
-        })
+    /// All workers, the fullest first.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.by_room.iter().map(|key| key.node)
+    }
+
+    /// The workers that have the CPUs, memory and GPUs for a chunk, the best fit first. A second
+    /// list has those on which it could preempt others.
+    pub fn with_room<'a>(
+        &'a self,
+        kind: &'a WorkerKind,
+        shape: &'a JobShape,
+    ) -> impl Iterator<Item = impl Iterator<Item = NodeId> + 'a> {
+        let may_preempt =
+            !shape.requirements.is_preemptible && !self.by_room_if_preempted.is_empty();
+        std::iter::once(&self.by_room)
+            .chain(may_preempt.then_some(&self.by_room_if_preempted))
+            .map(|keys| large_enough(keys, kind, shape))
     }
 
     /// The `count` workers that have the most room, and the `count` whose chunks all end first.
     pub fn most_promising(&self, count: usize) -> impl Iterator<Item = NodeId> {
-        let emptiest = self.by_room.iter().rev().take(count).map(|key| key.node);
+        let emptiest = [&self.by_room, &self.by_room_if_preempted]
+            .into_iter()
+            .flat_map(move |keys| keys.iter().rev().take(count))
+            .map(|key| key.node);
         emptiest.chain(self.by_drain.iter().take(count).map(|(_, node)| *node))
     }
+}
+
+/// The workers whose keys have room for a chunk. All that have the same lack are skipped in one step.
+fn large_enough<'a>(
+    keys: &'a BTreeSet<RoomKey>,
+    kind: &'a WorkerKind,
+    shape: &'a JobShape,
+) -> impl Iterator<Item = NodeId> + 'a {
+    let need = shape.need_on(kind, AccountId::First).resources;
+    let mut rest = keys.range(RoomKey::new(&need, NodeId::NIL)..);
+
+    std::iter::from_fn(move || {
+        loop {
+            let key = *rest.next()?;
+            let kept = kind.kept_from(shape, key.gpus_milli);
+            let least = RoomKey {
+                gpus_milli: key.gpus_milli,
+                cpus_milli: key.cpus_milli.max(need.cpus_milli + kept.cpus_milli),
+                memory: need.memory.saturating_add(kept.memory),
+                node: NodeId::NIL,
+            };
+            if least <= key {
+                return Some(key.node);
+            }
+            rest = keys.range(least..);
+        }
+    })
 }

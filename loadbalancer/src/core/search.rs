@@ -1,20 +1,22 @@
 //! The two searches of a dispatch: the first job in order for a worker, and the best worker for a
 //! job.
 
+use std::cmp::Reverse;
 use std::ops::Bound;
 use std::rc::Rc;
 
 use wire::credit::WorkerRoom;
 use wire::job::{JobDemand, JobShape, WorkerKind};
-use wire::{AccountId, Duration, JobId, NodeId};
+use wire::{AccountId, Duration, Instant, JobId, NodeId};
 
-use super::LoadBalancer;
 use super::job_data::NEGLIGIBLE_BYTES;
+use super::limits::Claimant;
 use super::log_view::JobView;
 use super::order::{JobRank, PlaceInLine, ShapeView, Tier};
 use super::reservation::Opening;
 use super::rooms::{KindView, RoomKey};
 use super::worker_view::WorkerView;
+use super::{LoadBalancer, backfill};
 
 /// If only some time limits fit, the number of jobs that are tried at the head of a queue, and
 /// among the shortest ones.
@@ -49,8 +51,10 @@ impl AllowedLimits {
 /// The reasons to avoid a worker that outweigh its data. The smallest is the best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Drawbacks {
+    is_failing: bool,
     has_failed: bool,
-    is_suspect: bool,
+    /// Set if the chunk would preempt others: the start of the youngest.
+    preempts: Option<Reverse<Instant>>,
     wastes_gpus: bool,
 }
 
@@ -76,10 +80,47 @@ fn best_of(found: &[Preference]) -> Option<&Preference> {
 }
 
 impl Vacancy<'_> {
-    fn room(&self, is_service: bool) -> &WorkerRoom {
-        self.assumed_room
-            .as_ref()
-            .unwrap_or_else(|| self.worker.load.room_for(is_service))
+    fn room(&self, is_service: bool, is_preemptible: bool) -> &WorkerRoom {
+        let real = || {
+            self.worker
+                .load
+                .room_for(is_service)
+                .for_chunk(is_preemptible)
+        };
+        self.assumed_room.as_ref().unwrap_or_else(real)
+    }
+
+    /// The reservation that binds chunks of this shape. Preemptible chunks and others do not bind
+    /// each other.
+    pub fn opening_for(&self, shape: &JobShape) -> Option<&Opening> {
+        let opening = self.opening.as_ref();
+        opening.filter(|it| it.is_preemptible == shape.requirements.is_preemptible)
+    }
+
+    /// Number of chunks that fit into `room`, beside what its free GPUs keep.
+    fn count_in(&self, room: &WorkerRoom, shape: &JobShape, account: AccountId) -> u64 {
+        let need = shape.need_on(&self.worker.kind, account);
+        let count = room.count_of(&need);
+        if count == 0 || !shape.spares_gpus || room.free.gpus_milli == 0 {
+            return count;
+        }
+
+        let mut rest = room.clone();
+        rest.free
+            .subtract(&self.worker.kind.kept_from(shape, room.free.gpus_milli), 1);
+        rest.count_of(&need)
+    }
+
+    /// Number of the job's chunks that fit, if necessary by preempting others.
+    pub fn count_by_room(&self, view: &JobView) -> u64 {
+        let room = self.room(view.is_service, view.is_preemptible());
+        self.count_in(room, &view.shape, view.owner.account)
+    }
+
+    /// Number of the job's chunks that fit without preempting any.
+    pub fn count_idle(&self, view: &JobView) -> u64 {
+        self.room(view.is_service, true)
+            .count_of(&view.need_on(&self.worker.kind))
     }
 }
 
@@ -126,11 +167,62 @@ impl LoadBalancer {
             && worker.refusal_of(view).is_none()
     }
 
+    /// The workers that take chunks, and could run one of the job if they were idle.
+    pub(super) fn workers_for<'a>(
+        &'a self,
+        view: &'a JobView,
+    ) -> impl Iterator<Item = &'a WorkerView> {
+        self.workers_among(view, |kind| {
+            let mut need = view.need_on(kind).resources;
+            need.add(&kind.kept_from(&view.shape, kind.total.gpus_milli), 1);
+            kind.total.covers(&need)
+        })
+    }
+
+    /// The workers of the selected kinds that take chunks, and may run the job within its limits.
+    pub(super) fn workers_among<'a>(
+        &'a self,
+        view: &'a JobView,
+        is_selected: impl Fn(&WorkerKind) -> bool + Copy,
+    ) -> impl Iterator<Item = &'a WorkerView> {
+        let fits = move |kind: &WorkerKind| {
+            let mut needs = self.indexes.order.limits.needs(view.claimant(Some(kind)));
+            is_selected(kind)
+                && self.demand(view).misfits_of(kind).next().is_none()
+                && (view.is_service || needs.all(|need| need.each <= need.size))
+        };
+
+        let placed = view.shape.placement.iter().flatten();
+        let placed = placed
+            .filter_map(|node| self.workers.get(node))
+            .filter(move |worker| worker.listed.is_some() && fits(&worker.kind));
+        let of_kinds = self
+            .indexes
+            .rooms
+            .serving(view.owner.account)
+            .take_while(|_| view.shape.placement.is_none())
+            .filter(move |(kind, _)| fits(kind))
+            .flat_map(|(_, workers)| workers.nodes())
+            .filter_map(|node| self.workers.get(&node));
+
+        placed
+            .chain(of_kinds)
+            .filter(|worker| self.may_run(worker, view))
+    }
+
     /// Number of the job's chunks that may be sent to this worker now, if it has so many.
-    pub(super) fn count_for(&self, vacancy: &Vacancy<'_>, view: &JobView, job: JobId) -> u64 {
+    pub(super) fn count_for(&self, vacancy: &Vacancy<'_>, view: &JobView) -> u64 {
+        match self.count_on(vacancy, view) {
+            0 => 0,
+            count => count.min(self.count_by_quotas(view, &vacancy.worker.kind, view.time_limit())),
+        }
+    }
+
+    /// `count_for` without limits and pools.
+    pub(super) fn count_on(&self, vacancy: &Vacancy<'_>, view: &JobView) -> u64 {
+        self.count_step();
         let worker = vacancy.worker;
-        let mut count =
-            self.count_for_account(vacancy, &view.shape, view.owner.account, view.is_service);
+        let mut count = vacancy.count_by_room(view);
         if count == 0 || !self.may_run(worker, view) {
             return 0;
         }
@@ -139,26 +231,38 @@ impl LoadBalancer {
             return 0;
         }
 
-        if let Some(opening) = &vacancy.opening
-            && view
-                .end_after(self.now)
-                .zip(opening.at)
-                .is_none_or(|(end, at)| end > at)
+        if let Some(opening) = vacancy.opening_for(&view.shape)
+            && !backfill::fits(view.time_limit(), opening.at, view.shape.grace, self.now)
         {
             count = count.min(opening.count_beside(&view.need_on(&worker.kind)));
         }
 
-        if let Some(until) = view.trials.paused_until(worker.node) {
-            // A chunk that has failed here is left to the workers on which the job runs.
-            let is_left = view.holding > 0 && view.untried_range(worker.node).is_none();
-            count = count.min(u64::from(
-                until <= self.now && worker.load.holding(job) == 0 && !is_left,
-            ));
-        }
-
         count
             .min(worker.load.chunks)
+            .min(self.count_by_health(worker, view))
             .min(self.count_admitted(worker, view))
+    }
+
+    /// Number of the job's chunks that limits and pools would allow with this time limit.
+    fn count_by_quotas(
+        &self,
+        view: &JobView,
+        kind: &WorkerKind,
+        time_limit: Option<Duration>,
+    ) -> u64 {
+        if view.is_service {
+            return u64::MAX;
+        }
+        let limits = &self.indexes.order.limits;
+        limits.count(view.claimant(Some(kind)), time_limit, self.now)
+    }
+
+    /// Number of the job's chunks that disturb no reservation, however long they run.
+    pub(super) fn count_without_backfill(&self, vacancy: &Vacancy<'_>, view: &JobView) -> u64 {
+        let kind = &vacancy.worker.kind;
+        let opening = vacancy.opening_for(&view.shape);
+        let beside = opening.map_or(u64::MAX, |it| it.count_beside(&view.need_on(kind)));
+        beside.min(self.count_by_quotas(view, kind, None))
     }
 
     fn has_checkup(&self, worker: &WorkerView) -> bool {
@@ -192,31 +296,34 @@ impl LoadBalancer {
         admitted.saturating_sub(held.sum()) / view.shape.billed_cpus_on(&worker.kind).max(1)
     }
 
-    /// The part of `count_for` that is the same for all jobs of a queue.
-    fn count_for_account(
-        &self,
-        vacancy: &Vacancy<'_>,
-        shape: &JobShape,
-        account: AccountId,
-        is_service: bool,
-    ) -> u64 {
-        self.count_step();
-        let need = shape.need_on(&vacancy.worker.kind, account);
-        let count = vacancy.room(is_service).count_of(&need);
-        if count == 0 || is_service {
-            return count;
-        }
+    /// Number of jobs at the head of a queue that are worth a try, as far as limits and pools go.
+    fn looks_by_quotas(&self, account: AccountId, shape: &JobShape, kind: &WorkerKind) -> usize {
         let order = &self.indexes.order;
-        count
-            .min(order.count_within_limits(account, &need.resources))
-            .min(order.count_within_pools(shape))
+        let chunk = Claimant {
+            account,
+            shape,
+            kind: Some(kind),
+        };
+        if order.limits.count(chunk, None, self.now) > 0 {
+            return usize::MAX;
+        }
+
+        let mut views = order
+            .queue(account, shape)
+            .take(QUEUE_LOOKS_MAX)
+            .map(|rank| &self.log.jobs[&rank.job]);
+        if views.any(|view| self.count_by_quotas(view, kind, view.time_limit()) > 0) {
+            QUEUE_LOOKS_MAX
+        } else {
+            0
+        }
     }
 
     /// `None` if no job of this shape fits, whatever its account and its time limit.
     fn allowed_limits(&self, vacancy: &Vacancy<'_>, shape: &JobShape) -> Option<AllowedLimits> {
         self.count_step();
         let worker = vacancy.worker;
-        let free = &vacancy.room(true).free;
+        let free = &vacancy.room(true, shape.requirements.is_preemptible).free;
         if free.cpus_milli < shape.cpus_milli || free.gpus_milli < shape.requirements.gpus_milli {
             return None;
         }
@@ -233,19 +340,19 @@ impl LoadBalancer {
             last: facts.time_left.unwrap_or(Duration::MAX),
         };
         if let Some(opening) = vacancy
-            .opening
-            .as_ref()
+            .opening_for(shape)
             .filter(|opening| opening.count_beside(&need) == 0)
         {
             limits.first = Some(Duration::ZERO);
-            limits.last = limits
-                .last
-                .min(opening.at?.since(self.now).checked_sub(shape.grace)?);
+            limits.last =
+                limits
+                    .last
+                    .min(backfill::time_limit_max(opening.at, shape.grace, self.now)?);
         }
 
         let may_run =
             self.demand_of(shape, owner).fits(facts) && self.log.admits(worker.node, shape);
-        (may_run && self.indexes.order.count_within_pools(shape) > 0).then_some(limits)
+        (may_run && self.indexes.order.limits.has_pools_for(shape)).then_some(limits)
     }
 
     /// The first job of a queue that fits.
@@ -264,15 +371,16 @@ impl LoadBalancer {
                 .kind
                 .account
                 .is_none_or(|only| only == account);
-        if !is_served || self.count_for_account(vacancy, shape, account, is_service) == 0 {
+        self.count_step();
+        let room = vacancy.room(is_service, shape.requirements.is_preemptible);
+        if !is_served || vacancy.count_in(room, shape, account) == 0 {
             return None;
         }
 
-        let looks = if limits == AllowedLimits::ALL {
-            usize::MAX
-        } else {
-            QUEUE_LOOKS_MAX
-        };
+        let mut looks = self.looks_by_quotas(account, shape, &vacancy.worker.kind);
+        if limits != AllowedLimits::ALL || vacancy.worker.failing_for(account).is_some() {
+            looks = looks.min(QUEUE_LOOKS_MAX);
+        }
         order
             .queue(account, shape)
             .take(looks)
@@ -285,7 +393,7 @@ impl LoadBalancer {
         account: AccountId,
         rank: JobRank,
     ) -> Option<PlaceInLine> {
-        let fits = self.count_for(vacancy, &self.log.jobs[&rank.job], rank.job) > 0;
+        let fits = self.count_for(vacancy, &self.log.jobs[&rank.job]) > 0;
         fits.then(|| self.indexes.order.place(account, rank))
     }
 
@@ -368,7 +476,7 @@ impl LoadBalancer {
                 })
             });
 
-        let cpus_milli = vacancy.room(true).free.cpus_milli;
+        let cpus_milli = vacancy.room(true, false).free.cpus_milli;
         let narrow = order
             .shapes
             .iter()
@@ -398,21 +506,15 @@ impl LoadBalancer {
             .iter()
             .map(|nodes| Box::new(nodes.iter().copied()) as Box<dyn Iterator<Item = _>>);
 
-        let of_kinds =
-            kinds
-                .take_while(|_| shape.placement.is_none())
-                .filter_map(move |(kind, workers)| {
-                    self.count_step();
-                    let owner = kind.account.unwrap_or_default();
-                    let may_run = self
-                        .demand_of(shape, owner)
-                        .misfits_of(kind)
-                        .next()
-                        .is_none();
-                    let nodes = may_run
-                        .then(|| workers.with_room(&shape.need_on(kind, owner).resources))?;
-                    Some(Box::new(nodes) as Box<dyn Iterator<Item = _>>)
-                });
+        let of_kinds = kinds
+            .take_while(|_| shape.placement.is_none())
+            .filter(move |(kind, _)| {
+                self.count_step();
+                let demand = self.demand_of(shape, kind.account.unwrap_or_default());
+                demand.misfits_of(kind).next().is_none()
+            })
+            .flat_map(|(kind, workers)| workers.with_room(kind, shape))
+            .map(|nodes| Box::new(nodes) as Box<dyn Iterator<Item = _>>);
 
         placed.chain(of_kinds)
     }
@@ -425,17 +527,15 @@ impl LoadBalancer {
             .shapes
             .get(shape)
             .filter(|jobs| !jobs.accounts.is_empty())?;
-        if self.indexes.order.count_within_pools(shape) == 0 {
+        if !self.indexes.order.limits.has_pools_for(shape) {
             return None;
         }
 
-        let waits = |account: AccountId| jobs.accounts.contains(&account);
-        let kinds = self
-            .indexes
-            .rooms
-            .kinds
-            .iter()
-            .filter(|(kind, _)| kind.account.is_none_or(waits));
+        let kinds = self.indexes.rooms.kinds.iter().filter(|(kind, _)| {
+            let bound = kind.account.map_or(Bound::Unbounded, Bound::Included);
+            let mut accounts = jobs.accounts.range((bound, bound));
+            accounts.any(|account| self.looks_by_quotas(*account, shape, kind) > 0)
+        });
         let has_job = |vacancy: Vacancy<'_>| {
             self.tries_of_shape(&vacancy, shape, jobs, None)
                 .any(|it| it.is_some())
@@ -448,28 +548,13 @@ impl LoadBalancer {
     /// The best worker that has room for the job's next chunk. `known` is one that has room.
     pub(super) fn best_worker(&self, job: JobId, known: Option<NodeId>) -> Option<NodeId> {
         let view = &self.log.jobs[&job];
-        let preference = |node: NodeId| {
-            let vacancy = self
-                .vacancy(node)
-                .filter(|vacancy| self.count_for(vacancy, view, job) > 0)?;
-            let drawbacks = Drawbacks {
-                has_failed: view.has_next_failed_on(node) || view.trials.failures(node) > 0,
-                is_suspect: self
-                    .blames
-                    .is_suspect(node, view.buyer_on(&vacancy.worker.kind)),
-                wastes_gpus: view.shape.requirements.gpus_milli == 0
-                    && vacancy.worker.kind.total.gpus_milli > 0,
-            };
-            let room = RoomKey::new(&vacancy.room(view.is_service).free, node);
-            Some(Preference {
-                drawbacks,
-                missing_bytes: self.missing_bytes(view, node),
-                room,
-            })
-        };
+        let preference = |node: NodeId| self.preference(job, view, node);
+        let kinds = self.indexes.rooms.serving(view.owner.account);
+        let kinds =
+            kinds.filter(|(kind, _)| self.count_by_quotas(view, kind, view.time_limit()) > 0);
 
         let mut found: Vec<Preference> = known.and_then(preference).into_iter().collect();
-        for nodes in self.with_room(&view.shape, self.indexes.rooms.serving(view.owner.account)) {
+        for nodes in self.with_room(&view.shape, kinds) {
             for (looks, node) in nodes.enumerate() {
                 if !found.is_empty() && looks >= WORKER_LOOKS_MAX {
                     break;
@@ -479,7 +564,8 @@ impl LoadBalancer {
                 };
                 found.push(next);
                 if !next.drawbacks.has_failed
-                    && !next.drawbacks.is_suspect
+                    && !next.drawbacks.is_failing
+                    && next.drawbacks.preempts.is_none()
                     && view.shape.placement.is_none()
                 {
                     break;
@@ -496,5 +582,31 @@ impl LoadBalancer {
             );
         }
         best_of(&found).map(|best| best.room.node)
+    }
+
+    /// `None` if the worker has no room for the job's next chunk.
+    fn preference(&self, job: JobId, view: &JobView, node: NodeId) -> Option<Preference> {
+        let vacancy = self.vacancy(node)?;
+        if self.count_for(&vacancy, view) == 0 {
+            return None;
+        }
+
+        let worker = vacancy.worker;
+        let window = worker.windows.get(&view.owner.account);
+        let mut failures = window.into_iter().flat_map(|window| &window.failures);
+        let drawbacks = Drawbacks {
+            has_failed: view.has_next_failed_on(node) || failures.any(|it| it.job == job),
+            is_failing: window.is_some_and(|window| window.is_failing()),
+            preempts: (vacancy.count_idle(view) == 0)
+                .then(|| Reverse(worker.youngest_preemptible().unwrap_or(self.now))),
+            wastes_gpus: view.shape.requirements.gpus_milli == 0
+                && worker.kind.total.gpus_milli > 0,
+        };
+
+        Some(Preference {
+            drawbacks,
+            missing_bytes: self.missing_bytes(view, node),
+            room: RoomKey::new(&vacancy.room(view.is_service, true).free, node),
+        })
     }
 }

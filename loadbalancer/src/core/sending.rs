@@ -22,14 +22,18 @@ const RESEND_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl LoadBalancer {
     /// Assigns at most `count_max` unheld chunks to a worker that has room for them, and returns
-    /// their number. See `SentRange::behind`.
+    /// their number. See `SentRange` for the last two parameters.
     pub(super) fn assign(
         &mut self,
         node: NodeId,
         job: JobId,
         count_max: u64,
         behind: Option<u32>,
+        is_backfill: bool,
     ) -> u64 {
+        let is_probe = self
+            .slowing(&self.workers[&node], &self.log.jobs[&job])
+            .is_some();
         let chosen = self.choose_chunks(job, node).map(ChosenChunks::range);
         let epoch = self.epoch().expect("only a primary assigns");
         let sealer = self.sealer(node);
@@ -44,15 +48,28 @@ impl LoadBalancer {
             .get_mut(&job)
             .expect("the chosen job has not ended");
 
+        let account = view.owner.account;
+        view.turn = self.indexes.order.on_served(account, view.turn);
+        view.is_overdue = false;
+        if let Some(window) = worker.windows.get_mut(&account) {
+            window.is_probed |= is_probe;
+        }
+
+        // Other workers that run the job are left the chunks that have failed on this one.
+        let is_choosy = is_probe || view.holding > u64::from(worker.load.holding(job));
         let run = chosen
-            .or_else(|| view.next_in_order(node, worker.load.holding(job)))
+            .or_else(|| view.next_in_order(node, is_choosy))
             .expect("the job waits");
         let (range, attempt) = view.take_unheld(run, count_max);
         let need = view.need_on(&worker.kind);
         let room = if behind.is_some() {
             u64::MAX
         } else {
-            worker.load.room.count_of(&need)
+            worker
+                .load
+                .room
+                .for_chunk(need.is_preemptible)
+                .count_of(&need)
         };
         assert!(
             (1..=room.min(worker.load.chunks)).contains(&range.count.into()),
@@ -66,6 +83,7 @@ impl LoadBalancer {
             need,
             behind,
             ends_at: view.end_after(self.now),
+            is_backfill,
         };
         let sequence = worker.number(NumberedCommand::Assign(sent.clone()));
 
@@ -361,6 +379,7 @@ fn request_frame(
         time_limit_ms: view.time_limit_ms(),
         account: view.owner.account.padded(),
         is_foreign,
+        is_backfill: sent.is_backfill,
         user_id: owner.user_id.unwrap_or(0),
         user_name: padded_name(owner.user_name.as_deref()),
         ..empty

@@ -10,6 +10,7 @@ use wire::{BootNonce, ChunkRange, ChunkSet, ChunkState, JobId, NodeId};
 
 use super::LoadBalancer;
 use super::log_view::{JobView, KnownEpoch};
+use super::window::Verdict;
 
 impl LoadBalancer {
     /// Replaces the view with a snapshot, and requests an inventory from every worker.
@@ -127,6 +128,8 @@ impl LoadBalancer {
                         view.accepted_in_epoch = known.accepted_in_epoch;
                         view.has_body = known.has_body.clone();
                         view.holders = known.holders.clone();
+                        view.waiting_since = known.waiting_since;
+                        view.is_overdue = known.is_overdue;
                     }
                     self.log.jobs.insert(job, view);
                 }
@@ -301,7 +304,7 @@ fn restore_chunks(
     for (state, chunks) in ended {
         view.pending.subtract(chunks);
         if *state == ChunkState::Finished {
-            view.trials.on_success();
+            view.verdict = Verdict::Succeeded;
         }
     }
 

@@ -12,15 +12,15 @@ use wire::credit::Credit;
 use wire::job::{WorkerFacts, WorkerKind};
 use wire::range_map::RangeMap;
 use wire::record::ChunkItem;
-use wire::resources::NamedAmounts;
 use wire::{
-    BootNonce, ChunkRange, Duration, Instant, Inventory, JobId, NodeId, PeerId, Resources,
-    RetractAnswer,
+    AccountId, BootNonce, ChunkRange, Duration, Instant, Inventory, JobId, NodeId, PeerId,
+    Resources, RetractAnswer,
 };
 
-use super::load::{Freeing, JobLoad, SentRange, WorkerLoad};
+use super::load::{Freeing, JobLoad, LoadRoom, SentRange, WorkerLoad};
 use super::log_view::{JobRefusal, JobView, LogView};
 use super::rooms::ListedRoom;
+use super::window::FailureWindow;
 
 /// A worker with this many unanswered commands gets no new ones.
 pub const UNANSWERED_MAX: usize = 64;
@@ -269,6 +269,8 @@ pub struct WorkerView {
     /// Derived from `credit` and `unanswered`, like `freeings`.
     pub load: WorkerLoad,
     pub freeings: Vec<Freeing>,
+    /// The failures in a row of each account on this boot.
+    pub windows: BTreeMap<AccountId, FailureWindow>,
     /// Its entry in the index, while it may get chunks.
     pub listed: Option<ListedRoom>,
     /// Its entry in `LoadBalancer::checks`.
@@ -324,6 +326,10 @@ impl WorkerView {
         self.is_draining || self.is_unfit
     }
 
+    pub fn is_listed_without_gpus(&self) -> bool {
+        self.listed.is_some() && self.kind.total.gpus_milli == 0
+    }
+
     pub fn has_stopped(&self) -> bool {
         self.stopped.contains(&self.boot)
     }
@@ -371,6 +377,11 @@ impl WorkerView {
         (refusal.boot == self.boot).then_some(*refusal)
     }
 
+    /// The account's window, if the worker is failing for it.
+    pub fn failing_for(&self, account: AccountId) -> Option<&FailureWindow> {
+        self.windows.get(&account).filter(|it| it.is_failing())
+    }
+
     /// The assignments that the worker has not acknowledged yet.
     pub fn unanswered_ranges(&self) -> impl Iterator<Item = &SentRange> {
         self.unanswered
@@ -382,30 +393,39 @@ impl WorkerView {
     }
 
     /// Computes the load of the worker, whose last credit is `credit`.
-    pub fn compute_load(&self, credit: &Credit, log: &LogView, pools: &NamedAmounts) -> WorkerLoad {
+    pub fn compute_load(&self, credit: &Credit, log: &LogView) -> WorkerLoad {
         let mut load = WorkerLoad {
-            room: credit.room.clone(),
+            room: LoadRoom {
+                idle: credit.room.clone(),
+                if_preempted: credit.room_if_preempted.clone(),
+            },
             room_beside_services: None,
             chunks: credit.chunks.into(),
             jobs: BTreeMap::new(),
-            is_shared: self.kind.account.is_none(),
         };
 
         for job in &credit.jobs {
             // A worker cannot charge an account for a job that it does not serve. A job that has
             // ended stays charged until its programs have ended too.
-            let account = match (self.load.jobs.get(&job.job), log.jobs.get(&job.job)) {
-                (Some(known), _) => known.account,
-                (None, Some(view)) if self.serves(view) => view.owner.account,
-                (None, _) => continue,
-            };
+            let (account, is_preemptible) =
+                match (self.load.jobs.get(&job.job), log.jobs.get(&job.job)) {
+                    (Some(known), _) => (known.account, known.is_preemptible),
+                    (None, Some(view)) if self.serves(view) => {
+                        (view.owner.account, view.is_preemptible())
+                    }
+                    (None, _) => continue,
+                };
+            let are_ends_known = job.ends_at.len() >= job.holding as usize;
             let of_job = JobLoad {
                 account,
                 holding: job.holding,
                 prefetched: job.prefetched.into(),
                 held: job.held.clone(),
-                failures: job.failures,
+                ends_at: job.ends_at.iter().copied().max().filter(|_| are_ends_known),
+                is_preemptible,
+                backfilled: job.backfilled,
                 has_succeeded: job.has_succeeded,
+                ..JobLoad::default()
             };
             load.jobs.insert(job.job, of_job);
         }
@@ -414,7 +434,7 @@ impl WorkerView {
         }
 
         let bound = Resources {
-            named: pools.clone(),
+            named: log.quotas.pools.clone(),
             ..self.kind.total
         };
         for job in load.jobs.values_mut() {
@@ -434,7 +454,7 @@ impl WorkerView {
 
     /// The load of a worker that has sent no credit in this epoch. Its leased chunks may run for a
     /// long time yet, so they keep their part of limits and pools.
-    pub fn leased_load(&self, log: &LogView, pools: &NamedAmounts) -> WorkerLoad {
+    pub fn leased_load(&self, log: &LogView) -> WorkerLoad {
         let mut load = WorkerLoad::default();
         for (job, chunks) in self.held.jobs() {
             let Some(view) = log.jobs.get(&job).filter(|view| view.is_leased) else {
@@ -444,12 +464,14 @@ impl WorkerView {
             let holding: u32 = chunks.iter().map(|(range, _)| range.count).sum();
             let mut held = Resources::default();
             held.add(&view.need_on(&self.kind).resources, holding.into());
-            held.named.retain(|name, _| pools.contains_key(name));
+            held.named
+                .retain(|name, _| log.quotas.pools.contains_key(name));
 
             let of_job = JobLoad {
                 account: view.owner.account,
                 holding,
                 held,
+                is_preemptible: view.is_preemptible(),
                 ..JobLoad::default()
             };
             load.jobs.insert(job, of_job);

@@ -5,7 +5,7 @@ use wire::record::{ChunkItem, NodeRecord, holding};
 use wire::running::{RunningChunk, decode_running};
 use wire::{
     BootNonce, ChunkRange, Duration, ErrorCode, FixedPart, JobId, Kind, LeaderHeartbeat,
-    LoadBalancerHeartbeat, NodeId, PeerId, RequeueChunk, WorkerStatus,
+    LoadBalancerHeartbeat, NodeId, PeerId, Record, RequeueChunk, Role, WorkerStatus,
 };
 
 use super::Core;
@@ -241,6 +241,13 @@ impl Core {
             is_holder: self.state.held.contains_key(&holder),
             ..LeaderHeartbeat::DEFAULT
         };
-        turn.send(to, fixed.frame(turn.node, b""));
+
+        let mut body = Vec::new();
+        if record.is_some_and(|record| record.role == Role::LoadBalancer) {
+            let mut recent_use = self.state.recent_use.clone();
+            recent_use.decay_to(turn.wall);
+            body = recent_use.to_record();
+        }
+        turn.send(to, fixed.frame(turn.node, &body));
     }
 }

@@ -88,7 +88,12 @@ impl Core {
         if !self.is_ready() || self.is_disk_full || self.backlog.contains(RequestKey::Meter) {
             return;
         }
+
         let mut report = MeterReport::default();
+        let half_life = self.config.timings.half_life_ms;
+        if half_life != self.state.recent_use.half_life() {
+            report.half_life_ms = Some(half_life.as_millis() as u64);
+        }
         if let Some(primary) = self.presence.primary(&self.state.epoch) {
             let reported = &mut self.due_reports.suspicions;
             report.suspicions = primary.suspicions.difference(reported).copied().collect();

@@ -98,7 +98,7 @@ pub(super) struct BalancerView {
     pub index: u64,
     /// Number of workers that are connected to it.
     pub workers_seen: u32,
-    /// The workers on which several jobs fail that succeed elsewhere.
+    /// The workers on which chunks keep failing, unlike on others.
     pub suspects: BTreeSet<NodeId>,
     /// The sold workers on which the jobs of one buyer do so.
     pub suspicions: BTreeSet<Suspicion>,

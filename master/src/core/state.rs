@@ -64,6 +64,7 @@ use ::ledger::ProtocolKey;
 use wire::event::LogEvent;
 use wire::owner::JobOwner;
 use wire::quota::Quotas;
+use wire::recent_use::RecentUse;
 use wire::record::{NodeRecord, Totals};
 use wire::{AccountId, ClientKey, FileId, Hash, JobId, NodeId, WallTime, log};
 
@@ -209,6 +210,8 @@ pub struct State {
     pub recovery: restore::RecoveryHistory,
     #[bilrost(31)]
     pub(crate) leaps: leaps::Leaps,
+    #[bilrost(32)]
+    pub recent_use: RecentUse,
     /// The account whose request is being applied. After a panic, it names the cause.
     #[bilrost(ignore)]
     pub applying: Option<AccountId>,
@@ -372,6 +375,10 @@ impl State {
             LogRequest::SwitchBuild(build) => {
                 if let Some(ledger) = &mut self.ledger {
                     applied.journal.extend(ledger.change_rules().record);
+                }
+                // That release would refuse a state with a field that it does not know.
+                if build.release() == "0.1.0" {
+                    self.recent_use = RecentUse::default();
                 }
                 applied.switch = Some(build);
                 RequestOutcome::Changed { changed: 1 }

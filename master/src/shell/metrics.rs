@@ -71,7 +71,7 @@ pub(super) fn write(core: &Core, now: wire::Instant, log_writes: &Histogram, to:
         ];
         let chunks = chunks.map(|(state, chunks)| (labels(&[("state", &state)]), chunks));
         to.gauges("master_chunks", "Chunks of live jobs.", chunks);
-        let help = "Workers on which several jobs fail that succeed elsewhere.";
+        let help = "Workers on which chunks keep failing, unlike on others.";
         to.gauge("master_workers_suspect", help, status.workers_suspect);
     }
 

@@ -18,6 +18,13 @@ pub const COPY_HINT: &str = "without one, a job's files are copied, and this one
                              large, private or outside the project: send them with --input, or \
                              list them in .zgignore";
 
+/// The longest time from SIGTERM to SIGKILL for a preemptible chunk.
+const PREEMPTIBLE_GRACE_MAX: Duration = Duration::from_secs(30);
+/// The number of CPUs that a GPU is worth, unless its worker states its own worth.
+const GPU_WORTH: u64 = 16;
+/// The thousandths of its share of the memory that a free GPU keeps by default.
+const GPU_MEMORY_MILLI: u64 = 500;
+
 /// What each chunk of a job needs from a worker. Many jobs have the same shape. Shapes are ordered
 /// by their CPUs first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -37,6 +44,9 @@ pub struct JobShape {
     /// The nodes of other accounts among them, each with the thousandths of CPUs that the job's
     /// project may hold there.
     pub admitted: BTreeMap<NodeId, u64>,
+    /// True if it leaves the room that free GPUs keep: it has no GPUs, and fits a worker without
+    /// any. Only load balancers set this.
+    pub spares_gpus: bool,
 }
 
 /// What workers of the same build have in common: everything but name and end. Kinds are ordered by
@@ -51,6 +61,10 @@ pub struct WorkerKind {
     pub copies_views: bool,
     /// Bytes that a chunk without a memory limit counts as.
     pub default_memory: u64,
+    /// The thousandths of CPUs that the whole worker counts as in the recent use of accounts.
+    pub worth_milli: u64,
+    /// The CPUs and the memory that each free GPU keeps. See `JobShape::spares_gpus`.
+    pub kept_per_gpu: Resources,
 }
 
 /// One worker.
@@ -101,15 +115,21 @@ impl JobShape {
     /// The shape of a job that was not placed.
     pub fn of(spec: &JobSpec) -> Self {
         let view = spec.project.view.as_ref();
+        let mut grace = Duration::from_millis(spec.limits.grace_ms);
+        if spec.requirements.is_preemptible {
+            grace = grace.min(PREEMPTIBLE_GRACE_MAX);
+        }
+
         Self {
             cpus_milli: spec.limits.cpus_milli.into(),
             memory: spec.limits.memory,
             requirements: spec.requirements.clone(),
             has_image: spec.inputs.image.is_some(),
             needs_mount: view.is_some_and(|view| view.copying == Copying::Impossible),
-            grace: Duration::from_millis(spec.limits.grace_ms),
+            grace,
             placement: None,
             admitted: BTreeMap::new(),
+            spares_gpus: false,
         }
     }
 
@@ -141,6 +161,7 @@ impl JobShape {
             resources,
             is_memory_reserved: self.memory.is_some(),
             account,
+            is_preemptible: self.requirements.is_preemptible,
         }
     }
 }
@@ -153,6 +174,19 @@ impl WorkerKind {
         offer: &WorkerOffer,
     ) -> Self {
         let gpus_milli = u64::from(offer.gpus) * WHOLE;
+        let usual_worth = u64::from(cpus_milli) + GPU_WORTH * gpus_milli;
+        let memory_milli = offer
+            .gpu_keeps_memory_milli
+            .map_or(GPU_MEMORY_MILLI, u64::from);
+        let kept_per_gpu = Resources {
+            cpus_milli: offer.gpu_keeps_cpus_milli.map_or(WHOLE, u64::from),
+            memory: memory
+                .checked_div(gpus_milli)
+                .unwrap_or(0)
+                .saturating_mul(memory_milli),
+            ..Resources::default()
+        };
+
         Self {
             account,
             total: Resources {
@@ -165,6 +199,8 @@ impl WorkerKind {
             runs_containers: offer.runs_containers,
             copies_views: offer.copies_views,
             default_memory: offer.default_memory,
+            worth_milli: offer.worth_milli.map_or(usual_worth, u64::from),
+            kept_per_gpu,
         }
     }
 
@@ -187,6 +223,31 @@ impl WorkerKind {
 
         let of_slots = WHOLE / SLOTS_PER_CPU;
         held.cpus_milli.max(of_memory).max(of_slots)
+    }
+
+    /// The thousandths of CPUs that a chunk which holds `held` counts as in the recent use of its
+    /// account: the largest fraction of the worker that it blocks, times the worker's worth. The
+    /// worker of an account is worth nothing.
+    pub fn worth_of(&self, held: &Resources) -> u64 {
+        if self.account.is_some() {
+            return 0;
+        }
+
+        let total = &self.total;
+        let by_cpus = self.worth_milli.saturating_mul(self.billed_cpus(held));
+        let by_gpus = self.worth_milli.saturating_mul(held.gpus_milli);
+        (by_cpus / total.cpus_milli.max(1))
+            .max(by_gpus / total.gpus_milli.max(1))
+            .min(self.worth_milli)
+    }
+
+    /// What so many free thousandths of GPUs keep from a chunk of this shape.
+    pub fn kept_from(&self, shape: &JobShape, free_gpus_milli: u64) -> Resources {
+        let mut kept = Resources::default();
+        if shape.spares_gpus {
+            kept.add(&self.kept_per_gpu, free_gpus_milli);
+        }
+        kept.part(WHOLE)
     }
 
     /// True if the labels satisfy a rule of `Requirements::labels`.

@@ -94,6 +94,14 @@ pub enum SpecError {
     Signal { number: u8 },
     #[error("a program in a container image cannot get a signal before its time limit")]
     SignalInImage,
+    #[error(
+        "--preemptible starts a stopped chunk again, which --crash-limit 0 forbids: omit one of the two"
+    )]
+    PreemptibleOnce,
+    #[error(
+        "--preemptible goes after all other jobs, and --urgent before them: omit one of the two"
+    )]
+    PreemptibleUrgent,
 }
 
 impl JobSpec {
@@ -112,6 +120,13 @@ impl JobSpec {
             Some(number @ (0 | 32..)) => return Err(SpecError::Signal { number }),
             Some(_) if self.inputs.image.is_some() => return Err(SpecError::SignalInImage),
             Some(_) | None => {}
+        }
+
+        if self.requirements.is_preemptible && self.retry.crash_limit == 0 {
+            return Err(SpecError::PreemptibleOnce);
+        }
+        if self.requirements.is_preemptible && self.start.is_urgent {
+            return Err(SpecError::PreemptibleUrgent);
         }
 
         self.check_amounts()?;

@@ -473,6 +473,9 @@ pub struct Requirements {
     /// A chunk holds all CPUs of its worker.
     #[bilrost(6)]
     pub is_exclusive: bool,
+    /// A chunk runs only while no other needs its room. Limits of CPUs and GPUs do not apply to it.
+    #[bilrost(8)]
+    pub is_preemptible: bool,
 }
 
 /// A signal that a program gets before its time limit, so that it can save its state.

@@ -127,6 +127,15 @@ pub struct WorkerOffer {
     /// True if it lacks a sandbox, FUSE or overlays, and so cannot mount the view of a job.
     #[bilrost(12)]
     pub copies_views: bool,
+    /// See `WorkerKind::worth_milli`; `None` = its CPUs, plus 16 for each GPU.
+    #[bilrost(13)]
+    pub worth_milli: Option<u32>,
+    /// Thousandths of CPUs that each free GPU keeps; `None` = one CPU.
+    #[bilrost(14)]
+    pub gpu_keeps_cpus_milli: Option<u32>,
+    /// Thousandths of its share of the memory that each free GPU keeps; `None` = half.
+    #[bilrost(15)]
+    pub gpu_keeps_memory_milli: Option<u32>,
 }
 
 impl WorkerOffer {
@@ -271,7 +280,7 @@ pub struct NodeHealth {
     /// Workers: what they use; `None` = it is not measured.
     #[bilrost(5)]
     pub load: Option<RunLoad>,
-    /// Workers: true if several jobs fail there that succeed elsewhere.
+    /// Workers: true if chunks keep failing there, unlike on others.
     #[bilrost(6)]
     pub is_suspect: bool,
     #[bilrost(7)]
@@ -740,7 +749,7 @@ pub struct StatusRecord {
     /// The limits of accounts that have no settings of their own.
     #[bilrost(21)]
     pub default_limits: BTreeMap<LimitKind, u64>,
-    /// Number of workers on which several jobs fail that succeed elsewhere.
+    /// Number of workers on which chunks keep failing, unlike on others.
     #[bilrost(22)]
     pub workers_suspect: u64,
     /// The restores in the history of the cluster, oldest first.

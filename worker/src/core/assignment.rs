@@ -187,6 +187,9 @@ impl Worker {
         let origin = Origin {
             epoch: request.epoch,
             seal,
+            time_limit_max: request
+                .is_backfill
+                .then(|| Duration::from_millis(request.time_limit_ms)),
         };
         let queued = Queued {
             job,
@@ -331,9 +334,11 @@ impl Worker {
         missing.subtract(&job.held);
         job.held.insert(range);
         let count = missing.len() as u32;
-        let more = behind.map_or(count, |behind| {
-            behind.saturating_sub(job.holding).min(count)
-        });
+        let more = match behind {
+            None => count,
+            Some(_) if self.streaks.is_failing(job.need.account) => 0,
+            Some(behind) => behind.saturating_sub(job.holding).min(count),
+        };
         job.holding = job.holding.saturating_add(more);
 
         for range in missing.ranges() {

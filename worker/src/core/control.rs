@@ -82,7 +82,9 @@ impl Worker {
             was_running: found.is_some(),
             ..ChunkRequeued::DEFAULT
         };
-        self.send(from, answer, b"", actions);
+        if !self.load_balancers.contains(from) {
+            self.send(from, answer, b"", actions);
+        }
         if let Some((slot, _)) = found {
             self.end_run(slot, StopReason::Requeued, now, actions);
         }

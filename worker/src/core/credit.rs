@@ -2,11 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use wire::credit::{CREDIT_CHUNKS_MAX, Credit, CreditReport, JobCredit, PREFETCH_TIME};
+use wire::credit::{
+    CREDIT_CHUNKS_MAX, Credit, CreditReport, FAILING_STREAK, JobCredit, PREFETCH_TIME,
+    PreemptibleRun,
+};
 use wire::{Duration, Instant, JobId, Record};
 
 use super::event::Action;
 use super::settings::UNCONFIRMED_MAX;
+use super::streaks::PROVEN_AGE;
 use super::{Timer, Worker};
 
 /// A queue of prefetched chunks is reported at once when it has shrunk by this part of its window.
@@ -52,77 +56,127 @@ pub(super) struct ReportedCredit {
 impl Worker {
     /// The resources that no chunk holds, and what each job holds.
     pub fn credit(&self, now: Instant) -> Credit {
-        let mut room = self.slots.room();
-        let mut jobs = BTreeMap::<JobId, JobCredit>::new();
+        let refused = self.assignment.refused.iter();
+        let mut credit = Credit {
+            room: self.slots.room(),
+            chunks: self.chunks_accepted(),
+            jobs: Vec::new(),
+            ends_at: self.settings.ends_at,
+            refused: refused.clone().map(|(job, _)| *job).collect(),
+            refused_users: refused
+                .filter_map(|(job, user)| Some((*job, (*user)?)))
+                .collect(),
+            room_if_preempted: self.room_if_preempted(),
+            streaks: self.reported_streaks(),
+        };
+
+        let mut jobs = self.credit_of_runs(now);
+        self.add_queue(&mut credit, &mut jobs, now);
+
         let mut long_runs = BTreeMap::<JobId, u32>::new();
         for (_, run) in self.slots.runs() {
-            let job = self.jobs.at(run.job).expect("it has chunks");
-            let credit = jobs.entry(run.job).or_default();
-            credit.held.add(&self.slots.need_of(run.run).resources, 1);
-            let has_ended = run.result.is_some();
-            credit.ends_at.extend(if has_ended {
-                Some(run.started_at)
-            } else {
-                run.deadline.or(job.end_after(run.started_at + run.frozen))
-            });
             if now.since(run.started_at) > PREFETCH_TIME {
                 *long_runs.entry(run.job).or_default() += 1;
             }
         }
 
+        for (id, job) in self.jobs.all() {
+            if job.held.is_empty() || job.seed_peer.is_some() {
+                continue;
+            }
+
+            let may_prefetch = long_runs
+                .get(&id)
+                .is_none_or(|long| long * 2 <= job.running)
+                && !job.need.is_preemptible
+                && !self.streaks.is_failing(job.need.account);
+            let counted = jobs.remove(&id).unwrap_or_default();
+            credit.jobs.push(JobCredit {
+                job: id,
+                holding: job.holding,
+                chunk_time_us: job.pace.chunk_time_us.filter(|_| may_prefetch),
+                has_succeeded: counted.has_succeeded || job.pace.has_succeeded(),
+                ..counted
+            });
+        }
+        credit
+    }
+
+    /// What the runs of each job hold.
+    fn credit_of_runs(&self, now: Instant) -> BTreeMap<JobId, JobCredit> {
+        let mut jobs = BTreeMap::<JobId, JobCredit>::new();
+        for (_, run) in self.slots.runs() {
+            let job = self.jobs.at(run.job).expect("it has chunks");
+            let ends_at = if run.result.is_some() {
+                Some(run.started_at)
+            } else {
+                run.deadline
+                    .or(job.end_after(run.started_at + run.frozen, run.origin))
+            };
+
+            let credit = jobs.entry(run.job).or_default();
+            credit.held.add(&self.slots.need_of(run.run).resources, 1);
+            credit.ends_at.extend(ends_at);
+            credit.has_succeeded |= now.since(run.started_at) >= PROVEN_AGE;
+            credit.backfilled += u32::from(run.origin.time_limit_max.is_some());
+
+            if job.need.is_preemptible {
+                credit.preemptible.push(PreemptibleRun {
+                    chunk: run.chunk,
+                    attempt: run.attempt,
+                    started_at: run.started_at,
+                    is_ending: run.is_ending(),
+                });
+            }
+        }
+        jobs
+    }
+
+    /// Adds the queued chunks to their jobs, and takes what they hold from the rooms of `credit`.
+    fn add_queue(&self, credit: &mut Credit, jobs: &mut BTreeMap<JobId, JobCredit>, now: Instant) {
+        let mut entries: Vec<_> = self
+            .queue
+            .entries()
+            .map(|queued| (queued, self.jobs.at(queued.job).expect("it has chunks")))
+            .collect();
+        entries.sort_by_key(|(_, job)| job.need.is_preemptible);
+
         // The first chunks of a job in the queue are those that hold resources.
         let mut waiting = BTreeMap::<JobId, u32>::new();
-        for queued in self.queue.entries() {
-            let job = self.jobs.at(queued.job).expect("it has chunks");
-            let credit = jobs.entry(queued.job).or_default();
+        for (queued, job) in entries {
             let left = waiting
                 .entry(queued.job)
                 .or_insert(job.holding - job.running);
             let holding = queued.range.count.min(*left);
             *left -= holding;
-            let can_start = u64::from(holding) <= room.count_of(&job.need)
+
+            let mut fitting = credit.room.count_of(&job.need);
+            credit.room.take(&job.need, holding);
+            if let Some(room) = &mut credit.room_if_preempted
+                && !job.need.is_preemptible
+            {
+                fitting = room.count_of(&job.need);
+                room.take(&job.need, holding);
+            }
+            let can_start = u64::from(holding) <= fitting
                 && self.ends_in_time(job, now)
                 && !(job.is_leased && self.lease.is_cut_off);
 
-            room.take(&job.need, holding);
-            credit.held.add(&job.need.resources, holding.into());
-            credit.ends_at.extend(
-                std::iter::repeat_n(job.end_after(queued.since), holding as usize).flatten(),
-            );
-            credit.prefetched += queued.range.count - holding;
-            if holding < queued.range.count || !can_start {
-                credit.queued_at.get_or_insert(queued.since);
+            let ends_at = job.end_after(queued.since, queued.origin);
+            let prefetched = queued.range.count - holding;
+            let of_job = jobs.entry(queued.job).or_default();
+            of_job.held.add(&job.need.resources, holding.into());
+            of_job
+                .ends_at
+                .extend(std::iter::repeat_n(ends_at, holding as usize).flatten());
+            of_job.prefetched += prefetched;
+
+            if prefetched > 0 && self.streaks.is_failing(job.need.account) {
+                // They will not start here, so they are overdue at once.
+                of_job.queued_at = Some(Instant(0));
+            } else if prefetched > 0 || !can_start {
+                of_job.queued_at.get_or_insert(queued.since);
             }
-        }
-
-        let listed = self
-            .jobs
-            .all()
-            .filter(|(_, job)| !job.held.is_empty() && job.seed_peer.is_none());
-        let jobs = listed.map(|(id, job)| JobCredit {
-            job: id,
-            holding: job.holding,
-            chunk_time_us: job.pace.chunk_time_us.filter(|_| {
-                long_runs
-                    .get(&id)
-                    .is_none_or(|long| long * 2 <= job.running)
-            }),
-            failures: job.failures,
-            has_succeeded: job.pace.has_succeeded(),
-            ..jobs.remove(&id).unwrap_or_default()
-        });
-
-        let ends_at = self.settings.ends_at;
-        let refused = self.assignment.refused.iter();
-        Credit {
-            room,
-            chunks: self.chunks_accepted(),
-            jobs: jobs.collect(),
-            ends_at,
-            refused: refused.clone().map(|(job, _)| *job).collect(),
-            refused_users: refused
-                .filter_map(|(job, user)| Some((*job, (*user)?)))
-                .collect(),
         }
     }
 
@@ -211,9 +265,16 @@ fn is_news(before: &Credit, after: &Credit) -> bool {
                 .saturating_sub(job.prefetched.into())
         };
         let step = (job.prefetch_window(job.holding) / QUEUE_STEP_DIVISOR).max(1);
-        (known.holding, known.failures, known.has_succeeded)
-            != (job.holding, job.failures, job.has_succeeded)
+        (known.holding, known.has_succeeded) != (job.holding, job.has_succeeded)
             || missing(job) >= missing(known) + step
     };
-    before.room != after.room || before.chunks < after.chunks || after.jobs.iter().any(is_job_news)
+
+    let mut streaks = before.streaks.values().chain(after.streaks.values());
+    let is_failing = streaks.any(|streak| streak.failures.len() >= FAILING_STREAK);
+
+    is_failing && before.streaks != after.streaks
+        || before.room != after.room
+        || before.room_if_preempted != after.room_if_preempted
+        || before.chunks < after.chunks
+        || after.jobs.iter().any(is_job_news)
 }

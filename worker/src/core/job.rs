@@ -10,6 +10,7 @@ use wire::{ChunkRange, ChunkSet, Duration, Executor, Instant, JobId, Keep, PeerI
 
 use super::credit::Pace;
 use super::event::{Action, JobDetails};
+use super::queue::Origin;
 use super::settings::JOBS_MAX;
 use super::{Timer, Worker};
 
@@ -33,8 +34,6 @@ pub(super) struct WorkerJob {
     pub(super) holding: u32,
     pub(super) running: u32,
     pub(super) pace: Pace,
-    /// See `JobCredit::failures`.
-    pub(super) failures: u32,
     pub(super) time_limit: Option<Duration>,
     pub(super) signal: Option<EarlySignal>,
     /// Time between SIGTERM and SIGKILL.
@@ -69,9 +68,17 @@ pub(super) struct WorkerJob {
 }
 
 impl WorkerJob {
+    /// The time limit of a chunk from this assignment.
+    pub(super) fn time_limit_of(&self, origin: Origin) -> Option<Duration> {
+        self.time_limit
+            .into_iter()
+            .chain(origin.time_limit_max)
+            .min()
+    }
+
     /// The time by which a run that starts at `start` has ended. `None` = it has no time limit.
-    pub(super) fn end_after(&self, start: Instant) -> Option<Instant> {
-        self.time_limit.map(|limit| start + limit + self.grace)
+    pub(super) fn end_after(&self, start: Instant, origin: Origin) -> Option<Instant> {
+        Some(start + self.time_limit_of(origin)? + self.grace)
     }
 }
 
@@ -158,14 +165,13 @@ impl Worker {
             self.lease.is_offered && seed_peer.is_none() && spec.is_leased(&details.additions);
         let job = WorkerJob {
             need: shape.need_on(&self.kind, details.account),
+            grace: shape.grace.min(self.settings.grace_max),
             shape,
             holding: 0,
             running: 0,
             pace: Pace::default(),
-            failures: 0,
             time_limit: spec.limits.time_limit_ms.map(Duration::from_millis),
             signal: spec.limits.signal,
-            grace: Duration::from_millis(spec.limits.grace_ms).min(self.settings.grace_max),
             chunk_count: details.chunk_count,
             staging: if details.has_files() || self.settings.checks_users {
                 StagingState::Absent

@@ -150,6 +150,7 @@ impl Worker {
     /// skipped.
     pub(super) fn start_chunks(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let mut index = 0;
+        let mut without_room = BTreeSet::new();
         // At `UNCONFIRMED_MAX` the credit is 0, but check the limit anyway: a load balancer may
         // ignore the credit.
         while self.starts_chunks() && self.results.len() + self.running_count() < UNCONFIRMED_MAX {
@@ -159,7 +160,7 @@ impl Worker {
                 .skip(index)
                 .position(|queued| self.may_start(queued, now))
             else {
-                return;
+                break;
             };
             index += skipped;
 
@@ -167,12 +168,19 @@ impl Worker {
                 .jobs
                 .at(self.queue.at(index).job)
                 .expect("a job with chunks is known");
-            let room = self.slots.room();
+            let room = if job.need.is_preemptible {
+                self.room_for_preemptible()
+            } else {
+                self.slots.room()
+            };
             if room.count_of(&job.need) == 0 {
                 // A load balancer takes such a chunk back. In the original protocol nothing does,
                 // so smaller chunks must not overtake it.
                 if job.seed_peer.is_some() {
                     return;
+                }
+                if !job.need.is_preemptible {
+                    without_room.insert(self.queue.at(index).job);
                 }
                 index += 1;
                 continue;
@@ -180,6 +188,10 @@ impl Worker {
 
             let gpus = room.choose_devices(&job.need);
             self.start_chunk(index, gpus, now, actions);
+        }
+
+        if !without_room.is_empty() {
+            self.preempt_for(&without_room, now, actions);
         }
     }
 
@@ -289,7 +301,7 @@ impl Worker {
         let run = *self.slots.at(slot).expect("the slot has a run");
         let job = self.jobs.at(run.job).expect("a job with chunks is known");
         let is_frozen = self.lease.is_over && self.is_freezable(&run);
-        let Some(limit) = job.time_limit.filter(|_| !is_frozen) else {
+        let Some(limit) = job.time_limit_of(run.origin).filter(|_| !is_frozen) else {
             return self.stop_time_limit(slot);
         };
 
@@ -310,6 +322,27 @@ impl Worker {
             Some(at) => self.timers.set(Timer::Signal(slot), at),
             None => self.timers.stop(Timer::Signal(slot)),
         }
+    }
+
+    /// Stops a run at its time limit. If it was backfilled, and its job has got more time since, it
+    /// starts again with that time.
+    pub(super) fn on_time_limit(
+        &mut self,
+        slot: SlotIndex,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        let Some(run) = self.slots.at(slot) else {
+            return;
+        };
+        let job = self.jobs.at(run.job).expect("a job with chunks is known");
+
+        let stop = if job.time_limit_of(run.origin) == job.time_limit || job.runs_once {
+            StopReason::TimedOut
+        } else {
+            StopReason::Requeued
+        };
+        self.end_run(slot, stop, now, actions);
     }
 
     pub(super) fn stop_time_limit(&mut self, slot: SlotIndex) {
@@ -408,17 +441,13 @@ impl Worker {
 
         let number = run.run;
         let has_ended = run.result.is_some();
-        let grace = self
-            .jobs
-            .at(run.job)
-            .expect("a job with chunks is known")
-            .grace;
+        let job = self.jobs.at(run.job).expect("a job with chunks is known");
         let time_left = if has_ended {
             COLLECT_TIME_MAX
         } else if self.is_stopping || stop == StopReason::WorkerEnded {
-            grace.min(STOP_GRACE_MAX)
+            job.grace.min(STOP_GRACE_MAX)
         } else {
-            grace
+            job.grace
         };
         let deadline = run
             .deadline
@@ -550,6 +579,7 @@ impl Worker {
             .slots
             .find(run)
             .expect("a run is in its slot until its outputs are collected");
+        let ended_run = self.slots.release(slot);
         let SlotRun {
             job,
             chunk,
@@ -561,13 +591,19 @@ impl Worker {
             held_until,
             result,
             ..
-        } = self.slots.release(slot);
+        } = ended_run;
         self.cpus.release(run);
         self.stop_timers(slot);
-        self.jobs
-            .at_mut(job)
-            .expect("a job with chunks is known")
-            .running -= 1;
+
+        let known = self.jobs.at_mut(job).expect("a job with chunks is known");
+        known.running -= 1;
+        if known.seed_peer.is_none() && !known.shape.is_checkup() {
+            self.streaks.on_ended(known.need.account, &ended_run, now);
+            if self.streaks.is_failing(known.need.account) {
+                // No prefetched chunk takes over its resources.
+                known.holding -= 1;
+            }
+        }
         self.trim_holding(job);
 
         // A canceled run is reported even without outputs, so that its time is counted.
@@ -629,14 +665,6 @@ impl Worker {
             (&mut self.ended.failed, StatusState::Failed)
         };
         *count += 1;
-
-        let known = self.jobs.at_mut(job).expect("a job with chunks is known");
-        if state == StatusState::Failed
-            && !matches!(ended.result.cause, Cause::Interrupted | Cause::Unanswered)
-            && !known.pace.has_succeeded()
-        {
-            known.failures = known.failures.saturating_add(1);
-        }
 
         if self.jobs.is_seed(job) {
             self.jobs.release(job, ChunkRange::one(chunk), now);

@@ -23,6 +23,7 @@ mod job;
 mod lease;
 mod life;
 mod memory;
+mod preemption;
 mod question;
 mod queue;
 mod registration;
@@ -34,6 +35,7 @@ mod seed;
 mod settings;
 mod slots;
 mod stop;
+mod streaks;
 mod survey;
 
 use wire::health::DiskSpace;
@@ -65,8 +67,9 @@ use queue::Queue;
 use registration::LoadBalancers;
 use result::Results;
 use saves::Saves;
-use slots::{Slots, StopReason};
+use slots::Slots;
 use stop::{Activity, EndStage};
+use streaks::Streaks;
 use survey::SurveyState;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -125,6 +128,7 @@ pub struct Worker {
     lease: Lease,
     questions: Questions,
     saves: Saves,
+    streaks: Streaks,
     kind: WorkerKind,
     reported: ReportedCredit,
     is_disk_low: bool,
@@ -175,6 +179,7 @@ impl Worker {
             lease: Lease::default(),
             questions: Questions::default(),
             saves: Saves::new(&settings.left, now),
+            streaks: Streaks::default(),
             kind,
             reported: ReportedCredit::default(),
             is_disk_low: false,
@@ -471,6 +476,7 @@ impl Worker {
     fn on_tick(&mut self, at: WallTime, now: Instant, actions: &mut Vec<Action>) {
         self.connect_load_balancers(actions);
         self.masters.tick(now, actions);
+        self.age_streaks(now);
 
         while let Some(timer) = self.timers.pop_due(now) {
             match timer {
@@ -481,7 +487,7 @@ impl Worker {
                 Timer::Resend => self.resend_results(now, actions),
                 Timer::IdleJobs => self.remove_idle_jobs(now, actions),
                 Timer::Noops => self.end_noops(at),
-                Timer::TimeLimit(slot) => self.end_run(slot, StopReason::TimedOut, now, actions),
+                Timer::TimeLimit(slot) => self.on_time_limit(slot, now, actions),
                 Timer::Signal(slot) => self.send_signal(slot, actions),
                 Timer::Deadline(slot) => self.on_deadline(slot, actions),
                 Timer::Holds => self.release_holds(now),

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use wire::record::Seal;
-use wire::{ChunkRange, Instant, JobId};
+use wire::{ChunkRange, Duration, Instant, JobId};
 
 /// The assignment that delivered a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -11,6 +11,8 @@ pub(super) struct Origin {
     pub(super) epoch: u64,
     /// Proves to the masters that the chunk was assigned to this worker.
     pub(super) seal: Seal,
+    /// For a backfilled chunk, the time limit with which it was assigned.
+    pub(super) time_limit_max: Option<Duration>,
 }
 
 /// Neighbouring chunks of one job with the same attempt and origin.

@@ -22,7 +22,7 @@ pub(super) enum StopReason {
     TimedOut,
     /// The disk was almost full, and this run used the most space.
     Overfull,
-    /// The job's owner requeued the chunk, or the worker returns it because it stops.
+    /// The chunk was requeued or preempted, or the worker returns it because it stops.
     Requeued,
     /// The worker has reached its end.
     WorkerEnded,
@@ -82,6 +82,13 @@ pub(super) struct SlotRun {
     pub(super) keyed: Option<KeyedRun>,
 }
 
+impl SlotRun {
+    /// True if it was told to stop, or its program has ended.
+    pub(super) fn is_ending(&self) -> bool {
+        self.stop != StopReason::No || self.result.is_some()
+    }
+}
+
 /// The resources of a run.
 #[derive(Debug)]
 struct RunHold {
@@ -119,10 +126,15 @@ impl Slots {
 
     /// The resources that no run holds.
     pub(super) fn room(&self) -> WorkerRoom {
+        self.room_beside(|_| true)
+    }
+
+    /// The resources that none of the runs with the selected numbers holds.
+    pub(super) fn room_beside(&self, is_selected: impl Fn(u64) -> bool) -> WorkerRoom {
         let mut room = self.unused.clone();
         let mut counted = 0_u64;
         let mut used = 0_u64;
-        for (_, run) in self.runs() {
+        for (_, run) in self.runs().filter(|(_, run)| is_selected(run.run)) {
             let RunHold { need, devices } = &self.holds[&run.run];
             room.take_on(need, devices);
             if !need.is_memory_reserved {

@@ -86,6 +86,7 @@ impl JobRequest {
             node,
             exclude_node,
             exclusive,
+            preemptible,
             idempotency_key: _,
             cwd,
             stdout,
@@ -199,6 +200,7 @@ impl JobRequest {
                 nodes: node.into_iter().collect(),
                 excluded_nodes: exclude_node.into_iter().collect(),
                 is_exclusive: exclusive,
+                is_preemptible: preemptible,
             },
             payment: payment(researcher, protocol, referents),
             charge: charge.map(|name| name.0),
@@ -270,6 +272,7 @@ impl JobRequest {
             nodes,
             excluded_nodes,
             is_exclusive,
+            is_preemptible,
         } = requirements;
         let Invocation {
             mut arguments,
@@ -408,6 +411,7 @@ impl JobRequest {
             node: nodes.into_iter().collect(),
             exclude_node: excluded_nodes.into_iter().collect(),
             exclusive: is_exclusive,
+            preemptible: is_preemptible,
             idempotency_key: None,
             cwd: cwd.map(Text),
             stdout: stdout.map(Text),

@@ -165,7 +165,7 @@ pub struct QueueJson {
     pub accounts_ahead: u64,
     /// Number of the owner's jobs that are served first
     pub jobs_ahead: u64,
-    /// The owner's dominant share of the cluster, from 0 to 1
+    /// The owner's part of the recent use of all accounts, from 0 to 1
     pub share: f64,
     /// The owner's weight
     pub weight: f64,
@@ -173,9 +173,9 @@ pub struct QueueJson {
     pub scarce: Option<String>,
     /// The worker that is kept for the job's next chunk
     pub kept_worker: Option<String>,
-    /// Seconds until time limits free enough room on a worker
+    /// Seconds until time limits free enough room on a worker, if no waiting job can get it first
     pub room_in_s: Option<f64>,
-    /// Workers on which the job has only failed, and which get one chunk at a time
+    /// Workers on which the owner's chunks keep failing, and which get one at a time
     pub paused_workers: Vec<String>,
     /// Workers that cannot decode the job, because they run another release
     pub unreadable_on: Vec<String>,
@@ -425,7 +425,7 @@ pub struct NodeJson {
     pub held: HeldJson,
     /// What they use. Null if that is not measured
     pub load: Option<LoadJson>,
-    /// True if several jobs fail on this worker that succeed elsewhere
+    /// True if chunks keep failing on this worker, unlike on others
     pub is_suspect: bool,
     /// The last line of a worker's `health_command` while that fails. It then takes no new work
     pub health_failure: Option<String>,
@@ -487,7 +487,7 @@ pub struct ClusterStatusJson {
     pub nodes_lost: Vec<String>,
     /// Names of drained nodes
     pub nodes_draining: Vec<String>,
-    /// Names of workers on which several jobs fail that succeed elsewhere
+    /// Names of workers on which chunks keep failing, unlike on others
     pub nodes_suspect: Vec<String>,
     /// The pools that all workers share
     pub pools: BTreeMap<String, PoolJson>,

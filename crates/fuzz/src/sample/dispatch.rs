@@ -1,7 +1,9 @@
 //! Messages of workers and load balancers.
 
 use wire::abilities::{Abilities, Ability, Lack};
-use wire::credit::{Credit, CreditReport, JobCredit, WorkerRoom};
+use wire::credit::{
+    Credit, CreditReport, FailureStreak, JobCredit, PreemptibleRun, StreakFailure, WorkerRoom,
+};
 use wire::explanation::Explanation;
 use wire::job::JobBody;
 use wire::record::{RunLoad, records_bytes};
@@ -39,10 +41,26 @@ pub(super) fn with_credit(number: u64, holding: u32, rest: &[u8]) -> (Vec<u8>, u
         prefetched: 1,
         queued_at: Some(Instant(5)),
         chunk_time_us: Some(20_000),
-        failures: 3,
+        preemptible: vec![PreemptibleRun {
+            chunk: 0,
+            attempt: 1,
+            started_at: Instant(3),
+            is_ending: false,
+        }],
+        backfilled: 1,
         has_succeeded: false,
     };
+    let failures = (1..=5).map(|number| StreakFailure {
+        number,
+        job: JOBS[0],
+    });
+    let streak = FailureStreak {
+        failures: failures.collect(),
+        is_trying: false,
+    };
     let credit = Credit {
+        room_if_preempted: (holding > 0).then(|| WorkerRoom::unused(&total, 8)),
+        streaks: [(wire::AccountId::First, streak)].into(),
         room,
         chunks: 5,
         jobs: Vec::from_iter((holding > 0).then_some(job)),

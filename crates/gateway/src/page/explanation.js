@@ -23,9 +23,9 @@ function queueDetails({ reason, queue }) {
   const place = accounts + jobs > 0 ? `It is behind ${ahead.filter(Boolean).join(' and ')}.` : 'It is first in line.';
   const isInLine = ['priority', 'reserved'].includes(reason);
   return [
-    isInLine && `${place} Its owner holds ${Math.round(100 * share)} % of the cluster, with weight ${weight}.`,
-    queue.kept_worker && `${queue.kept_worker} is kept for it.`,
-    queue.room_in_s !== null && `Time limits free enough room in ${duration(queue.room_in_s)} at the latest.`,
+    isInLine && `${place} Its owner has ${Math.round(100 * share)} % of the recent use, with weight ${weight}.`,
+    queue.kept_worker && `${queue.kept_worker} is kept for it while it is ahead.`,
+    queue.room_in_s !== null && `Time limits free room in ${duration(queue.room_in_s)}, unless a new job goes first.`,
   ].filter(Boolean);
 }
 

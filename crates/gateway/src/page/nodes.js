@@ -96,7 +96,7 @@ const oneNode = (node) => [
   div({ class: 'head' }, h1(a({ href: '#/nodes' }, 'Nodes'), ` ${node.full_name}`), span(stateOf(node)), drainButton(node)),
   node.disk !== 'ok' && p({ class: 'problem' }, `The disk of this node is ${node.disk}, so it takes no new work.`),
   node.health_failure && p({ class: 'problem' }, `Its health_command fails, so it takes no new work: ${node.health_failure}`),
-  node.is_suspect && p({ class: 'problem' }, 'Several jobs fail on this worker that succeed elsewhere.'),
+  node.is_suspect && p({ class: 'problem' }, 'The chunks of an account keep failing on this worker.'),
   definitions([
     ['Role', node.role],
     ...FREE.map(([title, cell]) => [title, cell(node)]),

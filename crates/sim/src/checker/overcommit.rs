@@ -39,15 +39,16 @@ pub fn check_runs(shell: &WorkerShell, machine: &Machine) {
     );
 }
 
-/// Checks that all chunks on a worker can run at once, except the prefetched ones.
+/// Checks that all chunks on a worker can run at once, except the prefetched and the preemptible
+/// ones.
 pub fn check_assigned(shell: &WorkerShell, machine: &Machine, now: Instant) {
     let mut sum = Resources::default();
-    shell
-        .core
-        .credit(now)
-        .jobs
-        .iter()
-        .for_each(|job| sum.add(&job.held, 1));
+    for job in &shell.core.credit(now).jobs {
+        if !shell.is_preemptible(job.job) {
+            sum.add(&job.held, 1);
+        }
+    }
+
     assert!(
         machine.hardware.kind().total.covers(&sum),
         "{} is overcommitted: it was sent {sum:?}",

@@ -1,9 +1,10 @@
 //! Checks that no chunk is sent into reserved room unless, by the limits known then, it ends first.
+//! If the time of the room is unknown, it must have a limit of at most an hour.
 //!
 //! The load balancer tells only which worker it keeps for which job, and the last credit that it
 //! has. The time at which that job has room is computed here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use master::core::state::State;
 use wire::credit::Credit;
@@ -19,6 +20,7 @@ pub struct ReservedRoom {
     /// By epoch and boot of a worker, and then by sequence number. `None` = the masters have
     /// forgotten its job.
     sent: BTreeMap<(u64, Host, BootNonce), BTreeMap<u64, Option<SentChunks>>>,
+    preemptible: BTreeSet<JobId>,
     /// Number of assignments to kept workers that were checked.
     pub backfills: u64,
 }
@@ -35,6 +37,7 @@ struct SentChunks {
 /// The resources of one chunk, and the time by which it has ended.
 #[derive(Clone, Debug)]
 struct HeldUntil {
+    job: JobId,
     resources: Resources,
     end: Option<Instant>,
 }
@@ -68,9 +71,13 @@ impl ReservedRoom {
 
         let new = state.jobs.get(&request.job_uuid).map(|job| {
             let shape = job.shape();
+            if shape.requirements.is_preemptible {
+                self.preemptible.insert(job.job);
+            }
             let limit_ms = Some(request.time_limit_ms).filter(|limit| *limit != u64::MAX);
             let end = limit_ms.map(|limit| now + Duration::from_millis(limit) + shape.grace);
             let each = HeldUntil {
+                job: job.job,
                 resources: shape.need_on(&kind, job.owner).resources,
                 end,
             };
@@ -98,7 +105,15 @@ impl ReservedRoom {
             to.name, kept.number
         );
 
+        // Preemptible chunks give way to the others, and get no promise from them.
+        let is_preemptible = |job: JobId| self.preemptible.contains(&job);
+        let is_for_preemptible = kept.shape().requirements.is_preemptible;
+        if is_preemptible(new.job) != is_for_preemptible {
+            return;
+        }
+
         let mut held = held_chunks(credit, earlier);
+        held.retain(|it| is_for_preemptible || !is_preemptible(it.job));
         let need = kept.shape().need_on(&kind, kept.owner).resources;
         // Credit does not say on which device a fraction is, so the time of the room is not exact.
         if has_gpu_fraction(&need) || held.iter().any(|it| has_gpu_fraction(&it.resources)) {
@@ -106,7 +121,13 @@ impl ReservedRoom {
         }
 
         let before = ExpectedRoom::of(&kind.total, &held, &need, now);
-        held.extend(std::iter::repeat_n(new.each, new.count as usize));
+        // Only the time limit of a backfilled chunk cannot be extended.
+        let is_short = matches!(before, ExpectedRoom::At(_)) || request.time_limit_ms <= 3_600_000;
+        let each = HeldUntil {
+            end: new.each.end.filter(|_| is_short && request.is_backfill),
+            ..new.each
+        };
+        held.extend(std::iter::repeat_n(each, new.count as usize));
         let after = ExpectedRoom::of(&kind.total, &held, &need, now);
         assert!(
             after == before,
@@ -127,6 +148,7 @@ fn held_chunks(credit: &Credit, sent: Vec<SentChunks>) -> Vec<HeldUntil> {
         let resources = job.held.part(job.holding.into());
         for chunk in 0..job.holding as usize {
             held.push(HeldUntil {
+                job: job.job,
                 resources: resources.clone(),
                 end: job.ends_at.get(chunk).copied(),
             });
@@ -166,7 +188,7 @@ fn has_gpu_fraction(resources: &Resources) -> bool {
 enum ExpectedRoom {
     /// The first time at which it fits beside the chunks that have not ended.
     At(Instant),
-    /// Time limits do not say when it fits, and so much is missing now.
+    /// Time limits do not say when it fits, and so much is missing after all known ends.
     Lacks(Resources),
 }
 
@@ -185,7 +207,7 @@ impl ExpectedRoom {
             .chain([now])
             .map(|at| at.max(now));
         let mut lack = need.clone();
-        lack.subtract(&free_at(Instant(0)), 1);
+        lack.subtract(&free_at(Instant(u64::MAX)), 1);
         times
             .filter(|at| free_at(*at).covers(need))
             .min()

@@ -7,20 +7,20 @@ use std::collections::BTreeMap;
 
 use loadbalancer::core::LoadBalancer;
 use master::core::state::{AcceptedJob, State};
+use wire::credit::ChunkNeed;
 use wire::job::{JobDemand, WorkerFacts};
 use wire::quota::LimitKind;
 use wire::{AccountId, Duration, Instant, JobId, NodeState, Resources};
 
 use crate::machine::Machine;
 use crate::network::Host;
-use crate::process::{Ending, RunEntry, RunJournal};
 use crate::role::Process;
 use crate::shell::WorkerShell;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// So many failures without a success allow a job to pause on a worker.
-const FAILURES_MAX: usize = 3;
+/// So many failures of an account allow its jobs to pause on a worker.
+const FAILURES_MAX: usize = 5;
 
 #[derive(Debug, Default)]
 pub struct Waits {
@@ -41,20 +41,13 @@ struct PossibleStart {
 /// The true state of the cluster at one time.
 struct Sample<'a> {
     state: &'a State,
-    journal: &'a RunJournal,
     primary: &'a LoadBalancer,
     workers: Vec<(&'a Machine, &'a WorkerShell)>,
     now: Instant,
 }
 
 impl Waits {
-    pub fn check(
-        &mut self,
-        machines: &[Machine],
-        state: &State,
-        journal: &RunJournal,
-        now: Instant,
-    ) {
+    pub fn check(&mut self, machines: &[Machine], state: &State, now: Instant) {
         if !self.is_calm || now < self.sample_at {
             return;
         }
@@ -73,7 +66,6 @@ impl Waits {
         }
         let sample = Sample {
             state,
-            journal,
             primary: &primary.expect("there is a primary").core,
             workers,
             now,
@@ -85,7 +77,7 @@ impl Waits {
             .flat_map(|(_, shell)| shell.uses.values().map(|run| run.account))
         {
             assert!(
-                sample.allows(account, &Resources::default()),
+                sample.allows(account, None),
                 "{account} exceeds a limit, or a pool is exceeded"
             );
         }
@@ -150,51 +142,110 @@ impl Sample<'_> {
             .collect()
     }
 
-    fn has_room(&self, machine: &Machine, shell: &WorkerShell, job: &AcceptedJob) -> bool {
-        let shape = job.shape();
-        let kind = machine.hardware.kind();
-        let credit = shell.core.credit(self.now);
-        let time_limit = job.control.time_limit_ms.map(Duration::from_millis);
+    /// True if the worker takes chunks, and the job could run there.
+    fn fits(&self, machine: &Machine, shell: &WorkerShell, job: &AcceptedJob) -> bool {
         let demand = JobDemand {
-            shape: &shape,
+            shape: &job.shape(),
             owner: job.owner,
-            time_limit,
+            time_limit: job.control.time_limit_ms.map(Duration::from_millis),
             pools: &self.state.quotas.pools,
         };
-        let time_left = credit.ends_at.map(|end| end.since(self.now));
-        let need = shape.need_on(&kind, job.owner);
+        let facts = WorkerFacts {
+            node: machine.node,
+            name: &machine.name,
+            kind: &machine.hardware.kind(),
+            time_left: shell
+                .core
+                .credit(self.now)
+                .ends_at
+                .map(|end| end.since(self.now)),
+        };
 
-        self.state
-            .nodes
-            .get(&machine.node)
-            .is_some_and(|record| record.state != NodeState::Draining)
-            && demand.fits(WorkerFacts {
-                node: machine.node,
-                name: &machine.name,
-                kind: &kind,
-                time_left,
-            })
-            && credit.room.count_of(&need) > 0
-            && self
-                .primary
-                .kept_for(machine.node)
-                .is_none_or(|kept| kept.job == job.job)
-            && self.allows(job.owner, &need.resources)
-            && !self.may_pause(job.job, machine.host)
+        let record = self.state.nodes.get(&machine.node);
+        record.is_some_and(|record| record.state != NodeState::Draining) && demand.fits(facts)
     }
 
-    /// True if the limits of the account and the pools of the cluster allow `more` beside what
-    /// runs.
-    fn allows(&self, account: AccountId, more: &Resources) -> bool {
-        let mut own = more.clone();
-        let mut all = more.clone();
-        for run in self
+    fn has_room(&self, machine: &Machine, shell: &WorkerShell, job: &AcceptedJob) -> bool {
+        let kind = machine.hardware.kind();
+        let credit = shell.core.credit(self.now);
+        let need = job.shape().need_on(&kind, job.owner);
+        let larger = credit.room_if_preempted.filter(|_| !need.is_preemptible);
+        let mut room = larger.unwrap_or(credit.room);
+
+        let mut plain = self
             .workers
             .iter()
-            .flat_map(|(_, shell)| shell.uses.values())
+            .filter(|(other, _)| other.hardware.offer.gpus == 0);
+        if room.free.gpus_milli > 0
+            && !need.is_preemptible
+            && plain.any(|(other, shell)| self.fits(other, shell, job))
         {
-            own.add(&run.resources, (run.account == account).into());
-            all.add(&run.resources, 1);
+            let kept = Resources {
+                cpus_milli: room.free.gpus_milli,
+                memory: kind.total.memory / 2 * room.free.gpus_milli / kind.total.gpus_milli,
+                ..Resources::default()
+            };
+            room.free.subtract(&kept, 1);
+        }
+
+        let streak = credit.streaks.get(&job.owner);
+        let kept_for = self
+            .primary
+            .kept_for(machine.node)
+            .and_then(|it| self.state.jobs.get(&it.job));
+        let is_kept = kept_for.is_some_and(|other| {
+            other.job != job.job && other.shape().requirements.is_preemptible == need.is_preemptible
+        });
+
+        room.count_of(&need) > 0
+            && self.fits(machine, shell, job)
+            && !is_kept
+            && !self.primary.is_behind_kept_quota(job.job)
+            && self.allows(job.owner, Some((machine, &need)))
+            && streak.is_none_or(|streak| streak.failures.len() < FAILURES_MAX)
+    }
+
+    /// True if the limits of the account and the pools of the cluster allow what runs. With `more`,
+    /// they must also allow that chunk, and those that wait on workers.
+    fn allows(&self, account: AccountId, more: Option<(&Machine, &ChunkNeed)>) -> bool {
+        let mut own = Resources::default();
+        let mut all = Resources::default();
+        let mut add = |machine: &Machine, resources: &Resources, is_limited: bool| {
+            all.add(resources, 1);
+            if is_limited {
+                own.cpus_milli += machine.hardware.kind().billed_cpus(resources);
+                own.gpus_milli += resources.gpus_milli;
+            }
+        };
+
+        if let Some((machine, need)) = more {
+            add(machine, &need.resources, !need.is_preemptible);
+            for (machine, shell) in &self.workers {
+                for job in shell.core.credit(self.now).jobs {
+                    let is_own = self
+                        .state
+                        .jobs
+                        .get(&job.job)
+                        .is_none_or(|it| it.owner == account);
+                    for _ in 0..job.holding {
+                        add(
+                            machine,
+                            &job.held.part(job.holding.into()),
+                            is_own && !shell.is_preemptible(job.job),
+                        );
+                    }
+                }
+            }
+        } else {
+            for (machine, shell) in &self.workers {
+                for run in shell.uses.values() {
+                    add(
+                        machine,
+                        &run.resources,
+                        run.account == account && !run.is_preemptible,
+                    );
+                }
+            }
         }
 
         let quotas = &self.state.quotas;
@@ -209,18 +260,5 @@ impl Sample<'_> {
                 .pools
                 .iter()
                 .all(|(name, size)| all.named.get(name).is_none_or(|held| held <= size))
-    }
-
-    /// A restarted worker or load balancer knows nothing of earlier successes, so only the latest
-    /// runs count.
-    fn may_pause(&self, job: JobId, worker: Host) -> bool {
-        let runs = self
-            .journal
-            .runs
-            .iter()
-            .rev()
-            .filter(|run| run.job == job && run.host == worker);
-        let has_failed = |run: &&RunEntry| !matches!(run.ended, Some((_, Ending::Succeeded)));
-        runs.take_while(has_failed).count() >= FAILURES_MAX
     }
 }

@@ -100,6 +100,7 @@ impl JobPlan {
             limits.time_limit_ms =
                 Some(self.behaviour.duration_max_us / 1_000 + random.between(50, 500));
         }
+        requirements.is_preemptible = random.happens(150);
         match random.between(0, 20) {
             0..3 => requirements.gpus_milli = *random.pick(&[300, 500, 1_000, 2_000]),
             3 => requirements.named = [(WORKER_POOL.into(), random.between(1, 3))].into(),

@@ -95,6 +95,7 @@ impl MasterShell {
             public_key: identity.key,
             timings: Timings {
                 snapshot_entries,
+                half_life_ms: identity.half_life,
                 // In a random run, shorter than the longest faults. Each master has its own.
                 give_up_ms: if identity.is_random {
                     Duration::from_millis(context.random.between(5_000, 9_000))

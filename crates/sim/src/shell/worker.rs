@@ -84,6 +84,7 @@ struct SimProgram {
 /// What a run takes, according to its job and the action that started it.
 #[derive(Debug)]
 pub struct SimUse {
+    pub is_preemptible: bool,
     pub account: AccountId,
     pub resources: Resources,
     /// The positions of its GPUs.
@@ -193,6 +194,11 @@ impl WorkerShell {
         self.core.queued_count()
             + self.core.running_count() as u64
             + self.core.unconfirmed_count() as u64
+    }
+
+    pub fn is_preemptible(&self, job: JobId) -> bool {
+        let details = self.jobs.get(&job);
+        details.is_some_and(|it| it.spec.requirements.is_preemptible)
     }
 
     pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut TurnContext<'_>) {
@@ -359,6 +365,7 @@ impl WorkerShell {
                         account: *account,
                         resources,
                         devices: gpus,
+                        is_preemptible: spec.requirements.is_preemptible,
                     },
                 );
 
@@ -523,10 +530,17 @@ impl WorkerShell {
         let behaviour = match Behaviour::parse(&details.spec.command.arguments)
             .expect("the job's body is intact")
         {
-            _ if self.identity.hardware.is_broken => Behaviour {
-                fail_per_mille: 1_000,
-                ..Behaviour::default()
-            },
+            _ if self
+                .identity
+                .hardware
+                .breaks_at
+                .is_some_and(|at| at <= context.now) =>
+            {
+                Behaviour {
+                    fail_per_mille: 1_000,
+                    ..Behaviour::default()
+                }
+            }
             behaviour => behaviour,
         };
 

@@ -274,6 +274,7 @@ impl World {
             event_bytes_max: self.settings.event_bytes_max,
             snapshot_entries: self.settings.snapshot_entries,
             copies: self.settings.copies,
+            half_life: self.settings.half_life,
             is_random: self.settings.workload.is_some(),
             roles: self.machines.iter().map(|machine| machine.role).collect(),
             key: context::key(host),

@@ -319,7 +319,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         symptom: "whose room changes",
         edits: &[Edit {
             folder: BALANCER,
-            code: "|(end, at)| end > at",
+            code: "!backfill::fits(view.time_limit(), opening.at, view.shape.grace, self.now)",
             replacement: "CODE && !BUG",
         }],
     },
@@ -329,7 +329,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         symptom: "has room for it",
         edits: &[Edit {
             folder: BALANCER,
-            code: "before.named.keys().any(is_freed)",
+            code: "after.held.named.get(name) < Some(amount)",
             replacement: "!BUG && CODE",
         }],
     },

@@ -97,7 +97,9 @@ impl Core {
             time_limit,
             pools: &self.state.quotas.pools,
         };
-        self.check_gpu_and_cpu_limits(demand)?;
+        if !demand.shape.requirements.is_preemptible {
+            self.check_gpu_and_cpu_limits(demand)?;
+        }
         // Other workers may come, or be admitted.
         if !submit.spec.start.waits_for_workers && payer.is_none() {
             self.check_billed_cpus(demand, turn)?;
@@ -146,7 +148,8 @@ impl Core {
     /// that it fits.
     fn check_billed_cpus(&self, demand: JobDemand<'_>, turn: &Turn<'_>) -> Result<(), ErrorReply> {
         let JobDemand { owner, shape, .. } = demand;
-        let Some(limit) = self.state.quotas.limit(owner, LimitKind::Cpus) else {
+        let limit = self.state.quotas.limit(owner, LimitKind::Cpus);
+        let Some(limit) = limit.filter(|_| !shape.requirements.is_preemptible) else {
             return Ok(());
         };
 

@@ -176,6 +176,9 @@ pub struct MeterReport {
     /// Sold workers that have become suspect for a buyer. Number 2 was a list without buyers.
     #[bilrost(3)]
     pub suspicions: Vec<Suspicion>,
+    /// The leader's half-life of recent use, if the state has another.
+    #[bilrost(4)]
+    pub half_life_ms: Option<u64>,
     #[bilrost(5)]
     pub covers: Vec<JobCover>,
 }

@@ -136,8 +136,9 @@ impl Core {
         let mut waiting = Vec::new();
         for job in self.state.jobs_live.iter().map(|job| &self.state.jobs[job]) {
             let chunks = self.chunks_to_start(job, asker);
-            if job.owner != asker.by.account() && chunks > 0 {
-                waiting.push((job, job.shape(), chunks));
+            let shape = job.shape();
+            if job.owner != asker.by.account() && chunks > 0 && !shape.requirements.is_preemptible {
+                waiting.push((job, shape, chunks));
             }
         }
 

@@ -79,6 +79,11 @@ impl Core {
                     let kind = kinds.entry(run.worker).or_insert_with(|| worker.kind());
                     resources.cpus_milli = shape.billed_cpus_on(kind);
                 }
+                if shape.requirements.is_preemptible {
+                    // It counts towards pools, but not towards limits.
+                    resources.cpus_milli = 0;
+                    resources.gpus_milli = 0;
+                }
                 held.entry(job.owner).or_default().add(&resources, 1);
             }
         }

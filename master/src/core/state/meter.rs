@@ -447,6 +447,10 @@ impl State {
             }
         }
 
+        if report.half_life_ms.is_some() {
+            self.recent_use.decay_to(self.stamp);
+            self.recent_use.half_life_ms = report.half_life_ms;
+        }
         self.suspend_admissions(&report.suspicions, applied);
     }
 
@@ -512,6 +516,11 @@ impl State {
             self.pay_for(&work, is_foreign, &mut used, applied);
         }
 
+        if let Some(kind) = &kind {
+            let time = wire::Duration::from_micros(sums.wall_us);
+            self.recent_use.decay_to(self.stamp);
+            self.recent_use.add(owner, kind.worth_of(&held), time);
+        }
         if let Some(job) = self.jobs.get_mut(&original) {
             job.used.add(&used);
         }

@@ -400,7 +400,7 @@ fn of_leader(status: &StatusRecord, nodes: &[NodeRecord]) -> Vec<Finding> {
     let suspects = names(nodes.iter().filter(|node| node.health.is_suspect));
     if !suspects.is_empty() {
         all.push(Finding::problem(
-            format!("jobs fail on {suspects} that succeed elsewhere"),
+            format!("chunks keep failing on {suspects}, unlike on other workers"),
             "zg job explain JOB",
         ));
     }

@@ -53,6 +53,9 @@ pub fn change(
         for change in changes {
             connection.change_job(job.job, *change)?;
         }
+        if let Some(warning) = connection.extension_warning(job, changes)? {
+            output.note(&format!("warning: {warning}"));
+        }
         *job = connection.job_by_id(job.job)?;
     }
 

@@ -1,0 +1,109 @@
+//! Stops preemptible chunks that hold what another chunk lacks of a pool of the cluster.
+//!
+//! For all other resources, the worker that gets the new chunk stops them by itself.
+
+use std::cmp::Reverse;
+
+use wire::credit::PreemptibleRun;
+use wire::{Instant, JobId, NodeId, RequeueChunk};
+
+use super::LoadBalancer;
+use super::limits::{Quota, QuotaNeed};
+use super::worker_view::WorkerView;
+
+#[derive(Clone, Copy)]
+struct Victim {
+    node: NodeId,
+    job: JobId,
+    run: PreemptibleRun,
+    /// What it holds of the pool.
+    amount: u64,
+}
+
+impl WorkerView {
+    /// The start of its youngest preemptible run.
+    pub(super) fn youngest_preemptible(&self) -> Option<Instant> {
+        let runs = self
+            .credit
+            .as_ref()?
+            .jobs
+            .iter()
+            .flat_map(|job| &job.preemptible);
+        runs.filter(|run| !run.is_ending)
+            .map(|run| run.started_at)
+            .max()
+    }
+}
+
+impl LoadBalancer {
+    /// Stops the youngest holders of the pools in `needs`, if a chunk of the job then fits. Each
+    /// dispatch repeats this until they are ending.
+    pub(super) fn preempt_for_pools(&mut self, job: JobId, needs: &[QuotaNeed]) {
+        let view = &self.log.jobs[&job];
+        if view.is_preemptible() || self.indexes.preemptible_in_pools.is_empty() {
+            return;
+        }
+
+        let victims: Option<Vec<_>> = needs.iter().map(|need| self.victims_for(need)).collect();
+        let Some(victims) = victims else { return };
+        let has_worker = self.workers_for(view).any(|worker| {
+            self.vacancy(worker.node)
+                .is_some_and(|vacancy| self.count_on(&vacancy, view) > 0)
+        });
+        if !has_worker {
+            return;
+        }
+
+        for Victim { node, job, run, .. } in victims.into_iter().flatten() {
+            let requeue = RequeueChunk {
+                job_uuid: job,
+                chunk: run.chunk,
+                attempt: run.attempt,
+                ..RequeueChunk::DEFAULT
+            };
+            if let Some(to) = self.workers[&node].peer.filter(|_| !run.is_ending) {
+                self.send(to, &requeue, &[]);
+            }
+        }
+    }
+
+    /// The runs whose end makes room in a quota. `None` if all preemptible ones would not.
+    fn victims_for(&self, need: &QuotaNeed) -> Option<Vec<Victim>> {
+        let mut lack = self.indexes.order.limits.lack(need);
+        let mut holders = match &need.quota {
+            Quota::Pool(name) if lack > 0 => self.preemptible_holders(name),
+            Quota::Pool(_) | Quota::Limit(..) => Vec::new(),
+        };
+        holders.sort_by_key(|it| Reverse((it.run.is_ending, it.run.started_at)));
+
+        let mut victims = Vec::new();
+        let mut holders = holders.into_iter();
+        while lack > 0 {
+            let victim = holders.next()?;
+            lack = lack.saturating_sub(victim.amount);
+            victims.push(victim);
+        }
+        Some(victims)
+    }
+
+    fn preemptible_holders(&self, pool: &str) -> Vec<Victim> {
+        let mut holders = Vec::new();
+        for &(node, job) in &self.indexes.preemptible_in_pools {
+            let credit = self.workers.get(&node).and_then(|it| it.credit.as_ref());
+            let of_job = credit.and_then(|it| it.jobs.iter().find(|it| it.job == job));
+            let view = self.log.jobs.get(&job);
+            let amount = view.and_then(|view| view.shape.requirements.named.get(pool));
+
+            if let Some((of_job, &amount)) = of_job.zip(amount) {
+                let runs = of_job.preemptible.iter();
+                holders.extend(runs.map(|&run| Victim {
+                    node,
+                    job,
+                    run,
+                    amount,
+                }));
+            }
+        }
+        holders
+    }
+}

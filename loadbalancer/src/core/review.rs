@@ -1,0 +1,111 @@
+//! The two facts about waiting jobs that change without any event of the job.
+//!
+//! A job spares GPUs only while it fits a worker without any.
+//!
+//! The order of accounts alone could starve a job: an account that keeps many idle CPUs busy may
+//! never be the first for a GPU. So a job that has held nothing for a half-life becomes *overdue*,
+//! and its next chunk goes before the ordinary jobs of all accounts. Each account gets one such
+//! start in a half-life, so shares hardly change.
+
+use std::collections::BTreeMap;
+
+use wire::{AccountId, Duration, Instant, JobId, NodeId};
+
+use super::log_view::JobView;
+use super::order::Tier;
+use super::{LoadBalancer, Timer};
+
+/// Time from the arrival or departure of a worker to the review, which visits all jobs.
+const REVIEW_DELAY: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Default)]
+pub struct OverdueSearch {
+    searched_at: Instant,
+    /// For each account, the time from which another of its jobs may become overdue.
+    allowed_at: BTreeMap<AccountId, Instant>,
+}
+
+impl LoadBalancer {
+    /// A worker without GPUs that fits the job, if the job has to spare GPUs.
+    pub(super) fn worker_without_gpus(&self, view: &JobView) -> Option<NodeId> {
+        if !view.may_spare_gpus() {
+            return None;
+        }
+
+        let known = view.plain_worker.and_then(|node| self.workers.get(&node));
+        let known = known.filter(|it| it.is_listed_without_gpus() && self.may_run(it, view));
+        let worker = known.or_else(|| {
+            self.workers_among(view, |kind| kind.total.gpus_milli == 0)
+                .next()
+        });
+        worker.map(|worker| worker.node)
+    }
+
+    pub(super) fn review_soon(&mut self) {
+        self.timers
+            .set_earlier(Timer::Review, self.now + REVIEW_DELAY);
+    }
+
+    /// Looks again at the jobs whose rules depend on other workers than the one that they go to.
+    pub(super) fn review_jobs(&mut self) {
+        for (_, account) in &self.health.failing {
+            self.indexes.order.freshen_account(*account);
+        }
+
+        for (job, view) in &self.log.jobs {
+            if view.listed.is_none() || !view.may_spare_gpus() {
+                continue;
+            }
+            let known = view.plain_worker.and_then(|node| self.workers.get(&node));
+            let is_settled =
+                known.is_some_and(|it| it.is_listed_without_gpus() && it.ends_at().is_none());
+            if !is_settled && self.worker_without_gpus(view) != view.plain_worker {
+                self.indexes.stale_jobs.insert(*job);
+            }
+        }
+        self.dispatch_soon();
+    }
+
+    /// Makes the job of each account overdue that has waited longest, if that is a half-life.
+    pub(super) fn find_overdue(&mut self) {
+        let recent = self.indexes.order.recent_use();
+        let half_life = recent.half_life();
+        if self.primary.is_none() || self.now < self.overdue.searched_at + recent.step() {
+            return;
+        }
+        self.overdue.searched_at = self.now;
+        self.overdue.allowed_at.retain(|_, at| self.now < *at);
+
+        let mut waiting: Vec<(Instant, u64, JobId)> = Vec::new();
+        for (job, view) in &self.log.jobs {
+            let rank = view.listed.as_ref().map(|listed| listed.rank);
+            if let Some(since) = view.waiting_since
+                && since + half_life <= self.now
+                && rank.is_some_and(|rank| rank.tier == Tier::Ordinary)
+            {
+                waiting.push((since, view.number, *job));
+            }
+        }
+        waiting.sort_unstable();
+
+        for (_, _, job) in waiting {
+            let view = &self.log.jobs[&job];
+            let account = view.owner.account;
+            if self.overdue.allowed_at.contains_key(&account)
+                || self.workers_for(view).next().is_none()
+            {
+                continue;
+            }
+
+            self.overdue
+                .allowed_at
+                .insert(account, self.now + half_life);
+            self.log
+                .jobs
+                .get_mut(&job)
+                .expect("listed above")
+                .is_overdue = true;
+            self.touch_job(job);
+        }
+    }
+}

@@ -1,0 +1,73 @@
+"""Preemption, backfill and kept GPUs, as ordinary users on another machine see them."""
+
+import pytest
+
+from lab import Cluster, until
+from slurm.clusters import NVIDIA_SMI
+
+# It saves its state at SIGTERM, and then exits as if it had succeeded.
+CHECKPOINTING = """#!/bin/sh
+test -e $ZG_PREVIOUS_DIR/state && exec cat $ZG_PREVIOUS_DIR/state
+trap 'echo resumed > state; exit 0' TERM
+echo started
+sleep 1000 & wait
+"""
+
+
+@pytest.fixture
+def cluster(programs):
+    with Cluster(programs, workers=1, cpus=2) as cluster:
+        yield cluster
+
+
+def submit(person, options):
+    return person.ok(f"zg --quiet submit {options}").strip()
+
+
+def until_running(person, job, count):
+    def running():
+        return person.json(f"job info {job}", "job")["chunks"]["running"]
+
+    until(f"{count} chunks run", lambda: running() == count)
+
+
+def test_a_preempted_chunk_goes_on_from_its_files(cluster):
+    ann, bob = cluster.login("ann"), cluster.login("bob")
+    cluster.operator.ok("zg user limit bob --cpus 1")
+    bob.write({"work.sh": CHECKPOINTING})
+    bob.fails("zg submit --preemptible --crash-limit 0 -- true", "--crash-limit 0")
+
+    job = submit(bob, "--preemptible --cpus 2 -- sh work.sh")
+    until("it has started", lambda: "started" in bob.run(f"zg logs {job}").output)
+    ann.ok("zg run -- echo first", "first\n")
+
+    bob.ok(f"zg wait {job}")
+    bob.ok(f"zg logs {job}", "resumed\n")
+
+
+def test_a_backfilled_chunk_cannot_delay_the_job_whose_room_it_uses(cluster):
+    ann, bob = cluster.login("ann"), cluster.login("bob")
+    endless = submit(bob, "-- sleep 1000")
+    until_running(bob, endless, 1)
+    wide = submit(ann, "--cpus 2 -- true")
+    short = submit(bob, "--time-limit 15s -- sleep 1000")
+    until_running(bob, short, 1)
+
+    bob.notes(f"zg job set {short} --time-limit 1d", "cannot be extended")
+    bob.ok(f"zg cancel {endless}")
+    ann.ok(f"zg wait {wide}")
+
+    until_running(bob, short, 1)
+    assert bob.json(f"chunk list {short}", "chunks")[0]["attempt"] == 2
+
+
+def test_chunks_without_gpus_leave_the_gpus_usable(cluster):
+    node = cluster.add_machine("gpus")
+    node.root.write({node.bin / "nvidia-smi": NVIDIA_SMI})
+    cluster.join(node, "--cpus 3")
+    ann, bob = cluster.login("ann"), cluster.login("bob")
+
+    job = submit(bob, "--array 1-99 -- sleep 1000")
+    until_running(bob, job, 3)
+    assert "keeps it for its free GPUs" in bob.ok(f"zg explain {job}")
+    ann.ok("zg run --gpus 2 --cpus 2 -- true")

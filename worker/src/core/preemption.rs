@@ -1,0 +1,94 @@
+//! Stops preemptible runs to make room for other chunks.
+//!
+//! A load balancer assigns other chunks as if the preemptible ones were not here. They hold their
+//! resources from their arrival, so nothing else gets the room that is made for them. Runs are
+//! stopped only when such a chunk has its files and its lease.
+
+use std::collections::BTreeSet;
+
+use wire::credit::WorkerRoom;
+use wire::{Instant, JobId};
+
+use super::Worker;
+use super::event::Action;
+use super::slots::StopReason;
+
+impl Worker {
+    /// Stops the youngest preemptible runs without which the waiting chunks of these jobs fit.
+    pub(super) fn preempt_for(
+        &mut self,
+        waiting: &BTreeSet<JobId>,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        let mut ending = BTreeSet::new();
+        let mut candidates = BTreeSet::new();
+        for (_, run) in self.slots.runs() {
+            if !self.slots.need_of(run.run).is_preemptible {
+                continue;
+            }
+            if run.is_ending() {
+                ending.insert(run.run);
+            } else {
+                candidates.insert(run.run);
+            }
+        }
+
+        let mut gone = &ending | &candidates;
+        let starts_max = self.starts_without(waiting, &gone);
+        if self.starts_without(waiting, &ending) >= starts_max {
+            return;
+        }
+
+        // The oldest run has the lowest number, and the first chance to stay.
+        for run in candidates {
+            gone.remove(&run);
+            if self.starts_without(waiting, &gone) < starts_max {
+                gone.insert(run);
+            }
+        }
+
+        let victims = &gone - &ending;
+        self.end_runs(
+            |run| victims.contains(&run.run),
+            StopReason::Requeued,
+            now,
+            actions,
+        );
+    }
+
+    /// Number of the waiting chunks of these jobs that could start if the runs `gone` had ended.
+    fn starts_without(&self, waiting: &BTreeSet<JobId>, gone: &BTreeSet<u64>) -> u64 {
+        let mut room = self.slots.room_beside(|run| !gone.contains(&run));
+        let mut starts = 0;
+        for job in waiting.iter().filter_map(|job| self.jobs.at(*job)) {
+            let count = room
+                .count_of(&job.need)
+                .min((job.holding - job.running).into());
+            room.take(&job.need, count as u32);
+            starts += count;
+        }
+        starts
+    }
+
+    /// The room that neither runs nor the waiting chunks of other jobs hold.
+    pub(super) fn room_for_preemptible(&self) -> WorkerRoom {
+        let mut room = self.slots.room();
+        for (_, job) in self.jobs.all() {
+            if !job.need.is_preemptible {
+                room.take(&job.need, job.holding - job.running);
+            }
+        }
+        room
+    }
+
+    /// The room beside the runs that are not preemptible. `None` if no preemptible chunk is here.
+    pub(super) fn room_if_preempted(&self) -> Option<WorkerRoom> {
+        let mut jobs = self.jobs.all();
+        jobs.any(|(_, job)| job.need.is_preemptible && job.holding > 0)
+            .then(|| {
+                self.slots
+                    .room_beside(|run| !self.slots.need_of(run).is_preemptible)
+            })
+    }
+}

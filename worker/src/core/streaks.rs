@@ -1,0 +1,138 @@
+//! Counts the runs of each account that have failed in a row. Load balancers judge these streaks.
+//!
+//! A run ends a streak if it succeeds, or has run for a minute. Once the worker is failing for the
+//! account, that run must have started after the first failed one: older runs show only that the
+//! worker used to work.
+
+use std::collections::BTreeMap;
+
+use wire::credit::{FAILING_STREAK, FailureStreak, STREAK_LENGTH_MAX, STREAKS_MAX, StreakFailure};
+use wire::{AccountId, Cause, Duration, Instant};
+
+use super::Worker;
+use super::slots::SlotRun;
+
+/// A run of this age counts as a success.
+pub(super) const PROVEN_AGE: Duration = Duration::from_secs(60);
+/// A streak is forgotten so long after its last failure.
+const STREAK_AGE_MAX: Duration = Duration::from_secs(3_600);
+
+#[derive(Debug, Default)]
+pub(super) struct Streaks {
+    by_account: BTreeMap<AccountId, Streak>,
+    /// The number of the last failure.
+    last_number: u64,
+    /// Runs that reached `PROVEN_AGE` before this time have been counted.
+    aged_at: Instant,
+}
+
+#[derive(Debug, Default)]
+struct Streak {
+    failures: Vec<StreakFailure>,
+    /// The number of the run that failed first.
+    first_run: u64,
+    last_at: Instant,
+}
+
+impl Streaks {
+    pub(super) fn is_failing(&self, account: AccountId) -> bool {
+        let streak = self.by_account.get(&account);
+        streak.is_some_and(|streak| streak.failures.len() >= FAILING_STREAK)
+    }
+
+    /// Records the outcome of a run. One that was stopped or reused shows nothing.
+    pub(super) fn on_ended(&mut self, account: AccountId, run: &SlotRun, now: Instant) {
+        let Some(result) = run.result.filter(|result| !result.is_reused()) else {
+            return;
+        };
+        let is_cut_short = matches!(
+            result.cause,
+            Cause::Canceled
+                | Cause::Requeued
+                | Cause::WorkerEnded
+                | Cause::Interrupted
+                | Cause::Unanswered
+        );
+        // Programs that go on from a checkpoint reach their time limit all together.
+        let has_used_its_time =
+            result.cause == Cause::Timeout && PROVEN_AGE <= now.since(run.started_at);
+
+        if result.cause == Cause::None {
+            self.on_success(account, run);
+        } else if !is_cut_short && !has_used_its_time {
+            self.on_failure(account, run, now);
+        }
+    }
+
+    fn on_success(&mut self, account: AccountId, run: &SlotRun) {
+        if !self.is_failing(account) || self.by_account[&account].first_run < run.run {
+            self.by_account.remove(&account);
+        }
+    }
+
+    fn on_failure(&mut self, account: AccountId, run: &SlotRun, now: Instant) {
+        let streak = self.by_account.entry(account).or_insert(Streak {
+            first_run: run.run,
+            ..Streak::default()
+        });
+
+        self.last_number += 1;
+        streak.last_at = now;
+        streak.failures.push(StreakFailure {
+            number: self.last_number,
+            job: run.job,
+        });
+        if streak.failures.len() > STREAK_LENGTH_MAX {
+            streak.failures.remove(0);
+        }
+
+        if self.by_account.len() > STREAKS_MAX
+            && let Some((&oldest, _)) = self.by_account.iter().min_by_key(|(_, it)| it.last_at)
+        {
+            self.by_account.remove(&oldest);
+        }
+    }
+}
+
+impl Worker {
+    /// Ends the streaks that are old, and those whose account has a run that has just become old.
+    pub(super) fn age_streaks(&mut self, now: Instant) {
+        let streaks = &mut self.streaks;
+        let since = std::mem::replace(&mut streaks.aged_at, now);
+        streaks
+            .by_account
+            .retain(|_, streak| now.since(streak.last_at) < STREAK_AGE_MAX);
+        if streaks.by_account.is_empty() {
+            return;
+        }
+
+        for (_, run) in self.slots.runs() {
+            if !run.is_ending() && (since..now).contains(&(run.started_at + PROVEN_AGE)) {
+                streaks.on_success(self.slots.need_of(run.run).account, run);
+            }
+        }
+    }
+
+    /// See `Credit::streaks`.
+    pub(super) fn reported_streaks(&self) -> BTreeMap<AccountId, FailureStreak> {
+        let mut reported = BTreeMap::new();
+        for (account, streak) in &self.streaks.by_account {
+            let has_new_run = self.slots.runs().any(|(_, run)| {
+                streak.first_run < run.run
+                    && self.streaks.aged_at <= run.started_at + PROVEN_AGE
+                    && self.slots.need_of(run.run).account == *account
+            });
+            let is_starting = self
+                .jobs
+                .all()
+                .any(|(_, job)| job.running < job.holding && job.need.account == *account);
+
+            let streak = FailureStreak {
+                failures: streak.failures.clone(),
+                is_trying: has_new_run || is_starting,
+            };
+            reported.insert(*account, streak);
+        }
+        reported
+    }
+}
