@@ -19,13 +19,7 @@ until [ -e go ]; do i=$((i + 1)); echo "$ZG_ATTEMPT $i" >> lines; sleep 0.05; do
 def cluster(programs):
     """Ann runs two workers without root, on machines that share her home."""
     with Cluster(programs, workers=0, rootless=True) as cluster:
-        settings = "$(find /var/lib ~ -path '*/master/settings.toml')"
-        cluster.operator.ok(
-            f"printf '[timings]\\ngive_up_ms = {GIVE_UP_SECONDS * 1000}\\n' >> {settings}"
-        )
-        (master,) = cluster.operator.nodes("master")
-        cluster.operator.ok(f"kill {master['pid']}")
-        until("it is back", lambda: cluster.operator.nodes("master")[0]["pid"] != master["pid"])
+        cluster.set_timing("give_up_ms", GIVE_UP_SECONDS * 1000)
 
         for name in ["worker1", "worker2"]:
             cluster.join(cluster.add_machine(name, sees=[cluster.laptop]), "--cpus 1")

@@ -127,6 +127,15 @@ class Cluster(AbstractContextManager):
         )
         self.servers[self.server] = self.operator.start("server-again", "zg server run", "ready:")
 
+    def set_timing(self, name, value):
+        """Restarts the master with one setting in its table `[timings]`."""
+        settings = "$(find /var/lib ~ -path '*/master/settings.toml')"
+        self.operator.ok(f"printf '[timings]\\n{name} = {value}\\n' >> {settings}")
+
+        (master,) = self.operator.nodes("master")
+        self.operator.ok(f"kill {master['pid']}")
+        until("it is back", lambda: self.operator.nodes("master")[0]["pid"] != master["pid"])
+
     def add_servers(self, count):
         """Adds servers, and waits until their masters vote. `servers` has their processes."""
         for _ in range(count):

@@ -59,7 +59,7 @@ done
 
 
 @contextmanager
-def real_slurm():
+def real_slurm(more_settings="", accounts=("lab",)):
     with Machine("node", parent="/tmp", is_bare=True) as node:
         root = node.root
         settings = str(root.home / "slurm.conf")
@@ -68,7 +68,7 @@ def real_slurm():
 
         root.write(
             {
-                "slurm.conf": SLURM.format(root.home),
+                "slurm.conf": SLURM.format(root.home) + more_settings,
                 "slurmdbd.conf": ACCOUNTING.format(root.home),
                 "gres.conf": f"Name=gpu File={root.home}/gpu[0-1] Flags=nvidia_gpu_env\n",
             }
@@ -86,14 +86,14 @@ def real_slurm():
         )
         until("munge listens", (root.home / "munge.socket").exists)
 
-        start_accounting(root)
+        start_accounting(root, ",".join(accounts))
         root.start("slurmctld", "slurmctld -D")
         root.start("slurmd", "slurmd -D")
         until("the node is idle", lambda: "idle" in root.run("sinfo -h -o %t").output.split())
         yield node.shell("home", USER, SLURM_CONF=settings)
 
 
-def start_accounting(root):
+def start_accounting(root, accounts):
     options = "--no-defaults --user=root --datadir=$PWD/database"
     root.ok(f"mariadb-install-db {options}")
     root.start(
@@ -105,8 +105,8 @@ def start_accounting(root):
     root.start("slurmdbd", "slurmdbd -D")
     until("slurmdbd answers", lambda: root.run("sacctmgr -i add cluster ziggurat").code == 0)
     root.ok("sacctmgr -i add qos high")
-    root.ok(f"sacctmgr -i add account {USER},lab qos=normal,high")
-    root.ok(f"sacctmgr -i add user {USER} account={USER},lab defaultaccount={USER}")
+    root.ok(f"sacctmgr -i add account {USER},{accounts} qos=normal,high")
+    root.ok(f"sacctmgr -i add user {USER} account={USER},{accounts} defaultaccount={USER}")
 
 
 @contextmanager
