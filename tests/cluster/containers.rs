@@ -92,6 +92,23 @@ pub fn expect_images_run(dev: &Dev, executor: &str) {
         "its own command\n"
     );
 
+    let script = "cd /sys/fs/cgroup; cd memory; for name in memory.max memory.limit_in_bytes; do
+        echo 1 > $name; cat $name; done; busybox mkdir new; busybox find . -type d";
+    for (memory, limit) in [("100MiB", "104857600\n.\n"), ("50MiB", "52428800\n.\n")] {
+        let seen = dev.zg(&[
+            "run",
+            "--mem",
+            memory,
+            "--image",
+            "image.tar",
+            "--",
+            "sh",
+            "-c",
+            script,
+        ]);
+        assert_eq!(seen.text(), limit, "{seen:?}");
+    }
+
     let script = "id -u; pwd; cat /proc/sys/kernel/hostname; echo x > $ZG_OUTPUT_DIR/o && echo x > $ZG_ERROR_FILE; exit 3";
     let who = dev.zg(&["run", "--image", "entry.tar", "--", script]);
     // The host name consists of job, chunk and attempt.

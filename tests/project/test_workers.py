@@ -382,3 +382,19 @@ def test_a_users_worker_has_its_mount_again_after_a_restart_and_a_crash(start_cl
     until("all its processes have ended", lambda: machine.root.run("pgrep -u ann").code == 1)
     cluster.start_worker(machine)
     check_mount("killed")
+
+
+def test_a_program_reads_its_memory_limit_and_cannot_change_it(ann, cluster):
+    if "namespaces" in cluster.lacks:
+        ann.ok("zg run --mem 100MiB -- sh -c 'ulimit -Hm'", "102400\n")
+        return
+
+    script = """
+        cd /sys/fs/cgroup; cd memory
+        for name in memory.max memory.limit_in_bytes; do echo 1 > $name; cat $name; done
+        find /sys/fs/cgroup ! -type l -writable
+        find . -name cgroup.procs -type f | tail -n +2
+    """
+    offered = cluster.operator.nodes("worker")[0]["memory_bytes"]
+    for option, limit in [("--mem 100MiB", 100 << 20), ("--mem 50MiB", 50 << 20), ("", offered)]:
+        ann.ok(f"zg run {option} -- sh -c '{script}'", f"{limit}\n")

@@ -145,7 +145,7 @@ fn a_program_finds_neither_keys_nor_other_processes_nor_other_slots(mut sandboxe
         sandboxed.dir.path("keys/secret"),
     );
     let script = format!(
-            "cat '{}' 2>/dev/null; ls '{}' 2>/dev/null; ls -A /.host 2>/dev/null; ls /proc/1/root /proc/1/cwd/ 2>/dev/null
+            "cat '{}' 2>/dev/null; ls '{}' 2>/dev/null; ls -A -I sys /.host 2>/dev/null; ls /proc/1/root /proc/1/cwd/ 2>/dev/null
             umount /.host 2>/dev/null; unshare -Urm umount /.host 2>/dev/null
             set -- /proc/[0-9]*; echo $#; find / -xdev -name secret 2>/dev/null; touch /new 2>/dev/null; ls -A /tmp",
             keys.display(),
@@ -292,7 +292,7 @@ fn a_link_below_tmp_leads_to_the_view_of_the_sandbox(mut sandboxed: Sandboxed) {
         directory: sandboxed.path("root"),
         ..sandboxed.script(script)
     };
-    assert_eq!(sandboxed.run(start), "2\n.host:\n\ndev/shm:\n");
+    assert_eq!(sandboxed.run(start), "2\n.host:\nsys\n\ndev/shm:\n");
 
     symlink("/proc", sandboxed.dir.path("proc")).expect("linked");
     let start = StartProgram {

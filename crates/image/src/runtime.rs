@@ -160,6 +160,7 @@ impl Container<'_> {
             "linux": {
                 "namespaces": [
                     { "type": "pid" }, { "type": "network" }, { "type": "ipc" }, { "type": "uts" }, { "type": "mount" },
+                    { "type": "cgroup" },
                 ],
                 "maskedPaths": [
                     "/proc/acpi", "/proc/asound", "/proc/kcore", "/proc/keys", "/proc/latency_stats",

@@ -18,6 +18,8 @@ use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, WaitOptions, chdir, ioctl_tiocsctty, setpgid, setsid, waitpid};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
+use crate::group::shown::GroupMounts;
+
 /// Mount point of control groups, hidden from container runtimes. The slot already has its own
 /// group. Runtimes would try to create others, and some refuse to run on machines that have both
 /// versions of control groups.
@@ -58,6 +60,7 @@ pub(crate) struct ContainerLaunch<'a> {
     pub(crate) directory: &'a CStr,
     /// See `StartProgram::inputs`.
     pub(crate) inputs: Option<&'a CStr>,
+    pub(crate) groups: &'a GroupMounts,
 }
 
 impl ContainerLaunch<'_> {
@@ -118,6 +121,7 @@ impl ContainerLaunch<'_> {
                     MountPropagationFlags::REC | MountPropagationFlags::PRIVATE,
                 )
             })
+            .and_then(|()| self.groups.mount())
             .and_then(|()| chdir(self.directory));
         if let Err(errno) = isolated {
             return (LaunchStep::Isolate, errno);

@@ -15,6 +15,7 @@
 
 mod hierarchy;
 mod limit;
+pub(crate) mod shown;
 
 use std::fs;
 use std::io::{self, ErrorKind};

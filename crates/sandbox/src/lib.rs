@@ -58,6 +58,7 @@ pub use copier::CopyOrder;
 pub use credentials::{AsUser, Credentials};
 pub use credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME};
 pub use group::TASKS_MAX;
+pub use group::shown::{CONTAINER_GROUPS, GROUPS};
 pub use group::{Group, Groups, own_memory_limit};
 pub use lease::{boot_time_us, is_slot_in_use};
 pub use link::{SlotEvent, SlotLink, WORKER_EXECUTABLE, WORKER_NAME};

@@ -18,7 +18,7 @@ pub const SLOT_DIRECTORIES: &[&str] = &["work", "out", "tmp", "in", "bin", "prev
 /// The flags of the file systems that a sandbox mounts.
 pub(crate) const PRIVATE: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
-pub(crate) fn descriptor_path(file: &OwnedFd) -> String {
+pub(crate) fn descriptor_path(file: &impl AsRawFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 

@@ -181,6 +181,10 @@ pub struct StartProgram {
     pub placeholders: Option<PlaceholderOrder>,
     #[bilrost(37)]
     pub connected: Connected,
+    /// The memory limit that the program can read, in bytes: `memory`, or else all memory that the
+    /// worker offers.
+    #[bilrost(38)]
+    pub shown_memory: u64,
 }
 
 /// The standard streams of a program that lead to the worker. It gets their other ends with the
@@ -466,6 +470,7 @@ mod tests {
         StartProgram {
             run: 7,
             connected: Connected::Pipes,
+            shown_memory: 1 << 30,
             denied_devices: vec![string(b"/dev/nvidia1")],
             program: string(b"/bin/echo"),
             stdin_files: Some(string(b"/w/files")),

@@ -12,6 +12,7 @@ use rustix::thread::UnshareFlags;
 use wire::SandboxLevel;
 
 use crate::foreign;
+use crate::group::shown::{GROUPS, ShownGroups, ShownLimit, create_directories};
 use crate::namespace::{create, enter_mount_namespace, enter_user_namespace};
 use crate::path::{PRIVATE, SLOT, descriptor_path, failed, open_path};
 use crate::protocol::SlotSettings;
@@ -39,13 +40,15 @@ pub(crate) fn unshare(settings: &SlotSettings) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates the new root directory and enters it. Returns the machine's root directory.
+/// Creates the new root directory and enters it. Returns the machine's root directory, and the file
+/// with the memory limit.
 pub(crate) fn make_root(
     slot: &Path,
     hidden: &[PathBuf],
     memory_directories: &[PathBuf],
+    groups: &ShownGroups,
     is_foreign: bool,
-) -> io::Result<OwnedFd> {
+) -> io::Result<(OwnedFd, Option<ShownLimit>)> {
     // Open the slot's directory now: it may be below `/tmp`, which is about to be covered.
     let slot = open_path(slot)?;
 
@@ -64,7 +67,7 @@ pub(crate) fn make_root(
         cover(&root.join("proc/keys"))?;
     }
     hide_block_devices(root)?;
-    protect_groups(root);
+    let limit = show_groups(root, groups)?;
 
     fs::create_dir(root.join("zg"))?;
     let own = format!("{}/zg", descriptor_path(&slot));
@@ -78,9 +81,9 @@ pub(crate) fn make_root(
     pivot_root(".", ".host").map_err(|error| failed("enter", "the new root directory", error))?;
     chdir("/")?;
     let host = open_path(Path::new(HOST))?;
-    cover(Path::new(HOST))?;
+    cover_host()?;
     mount_remount("/", MountFlags::BIND | MountFlags::RDONLY | PRIVATE, c"")?;
-    Ok(host)
+    Ok((host, limit))
 }
 
 /// Mounts the file systems of which each sandbox has its own: processes, shared memory and
@@ -134,23 +137,27 @@ fn hide_block_devices(root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes control groups read-only, or a program that runs as root could raise its own limits.
-fn protect_groups(root: &Path) {
-    // Version 2 has one mount point and version 1 has one per controller. Remounting any other path
-    // fails harmlessly.
-    let groups = root.join("sys/fs/cgroup");
-    let controllers = fs::read_dir(&groups)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path());
-    for at in controllers.chain([groups.clone()]) {
-        let _ = mount_remount(
-            &at,
-            MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOEXEC | PRIVATE,
-            c"",
-        );
+/// Replaces the machine's control groups by the slot's own. Returns `None` if the machine has no
+/// mount point for them.
+fn show_groups(root: &Path, groups: &ShownGroups) -> io::Result<Option<ShownLimit>> {
+    if !Path::new(GROUPS).is_dir() {
+        return Ok(None);
     }
+
+    let at = root.join(GROUPS.trim_start_matches('/'));
+    create_directories(&at)
+        .and_then(|()| groups.show_in_sandbox(&at))
+        .map(Some)
+        .map_err(|error| io::Error::other(format!("cannot mount {GROUPS}: {error}")))
+}
+
+/// Hides the machine's root directory. Its mounts stay listed in `/proc/self/mountinfo`, where Java
+/// looks for control groups, so a link leads from their paths to the sandbox's.
+fn cover_host() -> io::Result<()> {
+    mount("zg", HOST, "tmpfs", PRIVATE, c"size=4k,mode=755")
+        .map_err(|error| failed("hide", HOST, error))?;
+    symlink("/sys", Path::new(HOST).join("sys"))?;
+    Ok(mount_remount(HOST, MountFlags::RDONLY | PRIVATE, c"")?)
 }
 
 /// Makes the directories of the machine appear in the new root directory, except those that are

@@ -9,8 +9,9 @@
 //! /zg          the slot's directory: work/, out/, tmp/, and the mount points in/, bin/ and prev/
 //! /tmp         a link to /zg/tmp, so that programs can rename files between it and their outputs
 //! /proc, /dev/shm, /dev/pts, /run/lock   private to the sandbox
+//! /sys/fs/cgroup   only the slot's own control group (`group/shown.rs`)
 //! /etc/passwd, /etc/group   with an entry for the user, if the machine has none
-//! /.host       the machine's root directory, hidden below an empty one; only the slot process has it open
+//! /.host       the machine's root directory, hidden below another one; only the slot process has it open
 //! ```
 //!
 //! For a job with inputs, the slot process also mounts an overlay at `/zg`. It shows the inputs in
@@ -56,6 +57,7 @@ use wire::job::as_path;
 use crate::copier::CopyFiles;
 use crate::credentials::{AsUser, CLUSTER_USER_HOME, CLUSTER_USER_NAME, Credentials};
 use crate::directory_state::{DirState, Snapshot, directory_state};
+use crate::group::shown::{ShownGroups, ShownLimit};
 use crate::input::InputDirectory;
 use crate::ipc::{QueueDirectory, has_ipc_objects};
 use crate::mount_point::{self, MountPoints};
@@ -118,6 +120,8 @@ pub(crate) struct Sandbox {
     hidden: Vec<PathBuf>,
     /// The machine's root directory; `None` at level `none`.
     host: Option<OwnedFd>,
+    pub(crate) groups: ShownGroups,
+    limit: Option<ShownLimit>,
     queues: Option<QueueDirectory>,
     /// The file that sets the last process id, and the number of ids. `None` if the kernel has no
     /// such file.
@@ -167,10 +171,13 @@ impl Sandbox {
             ..
         } = settings;
         let path = |path: &CString| PathBuf::from(OsStr::from_bytes(path.to_bytes()));
+        let group: Vec<PathBuf> = settings.group.iter().map(path).collect();
         let mut sandbox = Self {
             slot: path(directory),
             hidden: hidden.iter().map(path).collect(),
             host: None,
+            groups: ShownGroups::find(&group),
+            limit: None,
             queues: None,
             pids: None,
             user_files: None,
@@ -202,12 +209,15 @@ impl Sandbox {
         }
 
         set_parent_process_death_signal(Some(Signal::KILL))?;
-        sandbox.host = Some(make_root(
+        let (host, limit) = make_root(
             &sandbox.slot,
             &sandbox.hidden,
             &sandbox.memory_directories,
+            &sandbox.groups,
             *is_foreign,
-        )?);
+        )?;
+        sandbox.host = Some(host);
+        sandbox.limit = limit;
         sandbox.wall = is_foreign.then(Wall::new).transpose()?;
         sandbox.pids = open_pids();
         sandbox.queues = QueueDirectory::open().ok();
@@ -353,6 +363,9 @@ impl Sandbox {
         }
 
         self.shuffle_pids();
+        if let Some(limit) = &mut self.limit {
+            limit.set(start.shown_memory)?;
+        }
         if let Some(user) = start.user.as_ref().filter(|user| user.is_of_cluster) {
             let home = start.home.as_ref().and_then(|home| home.to_str().ok());
             let home = home.filter(|home| !home.contains([':', '\n']));

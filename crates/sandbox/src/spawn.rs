@@ -18,8 +18,9 @@ use std::ptr;
 use libc::{c_char, c_int, c_void, pid_t};
 use rustix::fs::{Access, CWD, FileType, Mode, OFlags, ResolveFlags, access, fstat, openat2};
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
-use rustix::process::{Pid, WaitOptions, fchdir, waitpid};
+use rustix::process::{Pid, Resource, Rlimit, WaitOptions, fchdir, setrlimit, waitpid};
 use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
+use wire::job::as_path;
 
 use crate::container::{ContainerLaunch, LaunchStep, last_errno, lead_group};
 use crate::link::{WORKER_EXECUTABLE, WORKER_NAME};
@@ -65,6 +66,10 @@ pub(crate) fn launch(
     let variables = pointers(start.variables.iter().map(CString::as_c_str));
 
     if let Some(container) = &start.container {
+        let groups = sandbox
+            .groups
+            .for_container(as_path(container.to_bytes()), start.shown_memory)
+            .map_err(|error| StartError::of_slot(&error))?;
         let launch = ContainerLaunch {
             program: &program,
             arguments: &arguments,
@@ -72,6 +77,7 @@ pub(crate) fn launch(
             files,
             has_terminal: start.has_terminal(),
             directory: container,
+            groups: &groups,
             inputs: start.inputs.as_deref().filter(|_| start.copy.is_none()),
         };
         return launch.start().map_err(|(step, errno)| match step {
@@ -110,6 +116,8 @@ pub(crate) fn launch(
             directory,
             has_terminal,
             umask,
+            resident_max: Some(start.shown_memory)
+                .filter(|bytes| *bytes > 0 && !sandbox.confines()),
             is_confined: sandbox.confines(),
             wall: wall.as_ref(),
             errno: None,
@@ -156,6 +164,7 @@ pub(crate) fn launch_plain(arguments: &[CString]) -> Result<pid_t, Errno> {
         directory,
         has_terminal: false,
         umask: None,
+        resident_max: None,
         is_confined: false,
         wall: None,
         errno: None,
@@ -173,6 +182,8 @@ struct NewProcess<'a> {
     directory: &'a OwnedFd,
     has_terminal: bool,
     umask: Option<u32>,
+    /// `ulimit -m` in bytes. The kernel ignores it, but without a sandbox Dask finds no other limit.
+    resident_max: Option<u64>,
     /// True in a sandbox.
     is_confined: bool,
     wall: Option<&'a ProgramWall<'a>>,
@@ -225,6 +236,14 @@ impl NewProcess<'_> {
         fchdir(self.directory)?;
         if let Some(umask) = self.umask {
             rustix::process::umask(Mode::from_raw_mode(umask));
+        }
+        if self.resident_max.is_some() {
+            let limit = Rlimit {
+                current: self.resident_max,
+                maximum: self.resident_max,
+            };
+            // It fails if the worker's own limit is lower, which then stays.
+            let _ = setrlimit(Resource::Rss, limit);
         }
 
         if self.is_confined {

@@ -35,7 +35,7 @@ pub(super) fn own_group(own: &str, mounts: &str, controller: &str) -> Option<Pat
 
 /// Returns the directory of this process's group in the hierarchy of a controller, or else in the
 /// unified one.
-fn group_in_hierarchy(own: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
+pub(super) fn group_in_hierarchy(own: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
     let mut unified = None;
     for line in own.lines() {
         let mut fields = line.splitn(3, ':').skip(1);

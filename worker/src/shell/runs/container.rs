@@ -88,6 +88,14 @@ impl UnpackedImage {
         if let Some(known) = &run.user {
             mounts.extend(write_user_files(image, &ids, &known.name, slot)?);
         }
+        // A Docker Engine shows its own control group.
+        if matches!(runtime, ContainerRuntime::Crun(_)) {
+            mounts.push(BindMount {
+                source: text(slot.join(CONTAINER).join(sandbox::CONTAINER_GROUPS))?,
+                path: sandbox::GROUPS.into(),
+                is_writable: false,
+            });
+        }
 
         let start = StartProgram {
             user: Some(ids),

@@ -265,6 +265,7 @@ impl Shell {
                 .as_ref()
                 .map(|copy| copy.order(slot.copy.as_ref(), current.relocation(&slot.path))),
             output_size_max: self.outputs.limits.size_max,
+            worker_memory: self.runs.memory,
         };
         let start = match self.runs.environment.start(
             &current.run,

@@ -35,6 +35,8 @@ pub(crate) struct SlotPlace<'a> {
     pub(crate) cpus: &'a [u32],
     pub(crate) copy: Option<CopyOrder>,
     pub(crate) output_size_max: u64,
+    /// All memory that the worker offers, in bytes.
+    pub(crate) worker_memory: u64,
 }
 
 impl BaseEnvironment {
@@ -145,6 +147,7 @@ impl BaseEnvironment {
             copy: slot.copy.clone(),
             user: run.user.as_ref().map(|user| user.ids.clone()),
             memory: run.memory,
+            shown_memory: run.memory.unwrap_or(slot.worker_memory),
             output_size_max: slot.output_size_max,
             cpus: slot.cpus.to_vec(),
             cpus_milli: run.cpus_milli,
@@ -372,6 +375,7 @@ mod tests {
             cpus: &[],
             copy: None,
             output_size_max: 1,
+            worker_memory: 1 << 30,
         };
         environment
             .start(&run, &directory, &slot, None)
