@@ -337,7 +337,7 @@ fn a_chunk_gets_only_its_own_gpus() {
     let devices = make_gpus(&dev);
     let dir = devices.path().display();
     let path = format!("{}:{PATH}", dev.folder().join("bin").display());
-    let settings = format!("gpu_device_dir = '{dir}'\ncdi_dirs = ['{dir}']");
+    let settings = format!("allow_root = true\ngpu_device_dir = '{dir}'\ncdi_dirs = ['{dir}']");
     let mut worker = add_worker(
         &dev,
         "gpu",
@@ -367,15 +367,21 @@ fn a_chunk_gets_only_its_own_gpus() {
         dev.zg_as(who, &arguments).expect_success().text()
     };
 
-    assert_eq!(sees("ann", "--gpus 2"), "[GPU-d,GPU-c] -uvm 1 3 ctl\n");
+    assert_eq!(sees("ann", "--gpus 2"), "[0,1] -uvm 1 3 ctl\n");
+    let line =
+        "run --gpus 2 --no-sandbox --chunk-env ALL=%{GPUS} -- printenv CUDA_VISIBLE_DEVICES ALL";
+    assert_eq!(
+        dev.zg(&words(line)).expect_success().text(),
+        "GPU-d,GPU-c\n4,5\n"
+    );
     assert_eq!(sees("ann", "--chunk-env CUDA_VISIBLE_DEVICES=0"), "[]\n");
 
     let quarter = submit_as(&dev, "ann", &words("--gpus 0.25 -- sleep 1000"));
     until_running(&dev, &quarter, 1);
-    assert_eq!(sees("ann", "--gpus 0.5"), "[GPU-d] -uvm 3 ctl\n");
+    assert_eq!(sees("ann", "--gpus 0.5"), "[0] -uvm 3 ctl\n");
     assert_eq!(
         sees("mal", "--gpus 0.5"),
-        "[GPU-c] -uvm 1 ctl\n",
+        "[0] -uvm 1 ctl\n",
         "a device serves one account"
     );
     let both = submit_as(&dev, "mal", &words("--gpus 2 -- true"));
@@ -387,7 +393,11 @@ fn a_chunk_gets_only_its_own_gpus() {
     let output = dev.zg(&[
         "run", "--image", "cuda.tar", "--gpus", "1", "--", "sh", "-c", &script,
     ]);
-    assert_eq!(output.expect_success().text(), "driver\n[GPU-c] 1\n");
+    assert_eq!(output.expect_success().text(), "driver\n[0] 1\n");
+
+    // The driver could create this file while the chunk runs.
+    fs::remove_file(devices.path().join("nvidia3")).expect("it is ours");
+    assert_eq!(sees("mal", "--gpus 1"), "[GPU-c] -uvm 1 ctl\n");
     cancel_all(&dev);
     worker.stop();
 }

@@ -29,13 +29,15 @@ KINDS = {
 # The space that a storage node keeps free.
 RESERVED_MIB = 136
 
+# The command that gives a machine a /dev of its own, with the usual devices.
+OWN_DEVICES = (
+    "mkdir /run/dev && cp -a /dev/{null,zero,full,random,urandom,tty,ptmx,fd,fuse,std*} /run/dev "
+    "&& for name in pts shm; do mkdir /run/dev/$name; mount --bind {,/run}/dev/$name; done && "
+    "mount --rbind /run/dev /dev"
+)
 # The commands that take something away from a machine. `deny.py` handles all other lacks.
 REMOVALS = {
-    "fuse": (
-        "mkdir /run/dev && cp -a /dev/{null,zero,full,random,urandom,tty,ptmx,fd,std*} /run/dev "
-        "&& for name in pts shm; do mkdir /run/dev/$name; mount --bind {,/run}/dev/$name; done && "
-        "mount --rbind /run/dev /dev"
-    ),
+    "fuse": f"{OWN_DEVICES} && rm /run/dev/fuse",
     "cgroups": "findmnt -nl -t cgroup,cgroup2 -o target | xargs -n1 mount -o remount,bind,ro",
 }
 

@@ -7,6 +7,7 @@ Each function is a context that yields the shell of the user `nobody`.
 from contextlib import contextmanager
 
 from lab import Cluster, Machine, until
+from lab.cluster import OWN_DEVICES
 
 USER = "nobody"
 
@@ -115,6 +116,7 @@ def ziggurat(programs):
         # Slurm's commands expect a shared home.
         node = cluster.add_machine("node", sees=[cluster.laptop])
         node.root.write({node.bin / "nvidia-smi": NVIDIA_SMI})
+        node.root.ok(f"{OWN_DEVICES} && cp -a /dev/null /dev/nvidia0 && cp -a /dev/nvidia{{0,1}}")
         cluster.join(node, "--cpus 32 --mem 32000M --label fast=yes --resource matlab=2")
 
         # The answers were recorded on one machine.

@@ -28,7 +28,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("ZG_PARAM_name", "The value of the column `name`, if the job has a [table](../tables.md)."),
         ("ZG_ENTRY", "The chunk's line, with `--each-line`."),
         ("ZG_GPUS", "Its number of GPUs, on a worker that has some."),
-        ("CUDA_VISIBLE_DEVICES", "The UUIDs of its GPUs, on a worker that has some."),
+        ("CUDA_VISIBLE_DEVICES", "Its GPUs, on a worker that has some: [indexes from 0, or UUIDs](../gpus.md#in-jobs)."),
         ("PORT", "The port of a reserved container."),
     ]),
     ("Read by zg and the Python package", &[

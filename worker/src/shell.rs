@@ -502,6 +502,7 @@ impl Shell {
                 let run = ChunkRun {
                     memory,
                     cpus_milli,
+                    gpu_indexes: self.runs.environment.gpus.indexes(&gpus),
                     gpus,
                     ..run
                 };

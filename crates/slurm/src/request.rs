@@ -243,6 +243,11 @@ fn set_variables(
     for (name, value) in chunk_variables(request.array.is_some()) {
         request.chunk_env.push(format!("{name}={value}").into());
     }
+    if request.gpus.is_some() {
+        request
+            .chunk_env
+            .push("SLURM_JOB_GPUS=%{GPUS}".to_owned().into());
+    }
     Ok(())
 }
 

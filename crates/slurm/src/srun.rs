@@ -82,6 +82,11 @@ fn submit_step(
         request
             .chunk_env
             .push("SLURM_STEP_NODELIST=%{NODE}".to_owned().into());
+        if request.gpus.is_some() {
+            request
+                .chunk_env
+                .push("SLURM_STEP_GPUS=%{GPUS}".to_owned().into());
+        }
         request.signal = request.signal.map(|Signal(signal)| {
             Signal(wire::job::EarlySignal {
                 target: SignalTarget::All,

@@ -187,6 +187,7 @@ pub fn run(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
 
     let mut step = StepLaunch {
         matches,
+        job,
         need,
         hold,
         files: BTreeMap::new(),
@@ -241,6 +242,7 @@ fn own_stream(stream: impl AsFd) -> Result<File, Failure> {
 
 struct StepLaunch<'a> {
     matches: &'a ArgMatches,
+    job: JobAllocation,
     need: StepNeed,
     hold: StepHold,
     /// Tasks that name the same file share it, so that it is emptied once.
@@ -274,6 +276,7 @@ impl StepLaunch<'_> {
             label: has_label.then(|| format!("{rank:width$}: ")),
         })
     }
+
     fn command(&self, words: &[OsString], rank: u32, is_mpi: bool) -> Command {
         let program = task::program(&words[0], self.directory());
         let mut command = Command::new(if is_mpi {
@@ -305,14 +308,7 @@ impl StepLaunch<'_> {
             .or_else(|| variable("SRUN_CPUS_PER_TASK"));
         command.envs(cpus.map(|cpus| ("SLURM_CPUS_PER_TASK", cpus)));
         command.envs(variable("SLURMD_NODENAME").map(|node| ("SLURM_STEP_NODELIST", node)));
-
-        if self.need.gpus > 0 {
-            let gpus = match self.need.gpus_per_task {
-                Some(each) => &self.hold.gpus[(rank * each) as usize..][..each as usize],
-                None => &self.hold.gpus,
-            };
-            command.env("CUDA_VISIBLE_DEVICES", gpus.join(","));
-        }
+        self.set_gpus(&mut command, rank);
 
         if is_mpi {
             let job = variable("SLURM_JOB_ID").unwrap_or_default();
@@ -338,6 +334,41 @@ impl StepLaunch<'_> {
         }
         command.args(&words[1..]);
         command
+    }
+
+    /// A step that asks for no GPUs sees all of its job, except with `--gres=none`.
+    fn set_gpus(&self, command: &mut Command, rank: u32) {
+        if self.job.gpus.is_empty() {
+            return;
+        }
+        if self.need.gpus == 0
+            && text(self.matches, "gres").is_some_and(|it| it.eq_ignore_ascii_case("none"))
+        {
+            command
+                .env("CUDA_VISIBLE_DEVICES", "")
+                .env_remove("SLURM_GPUS_ON_NODE");
+            return;
+        }
+
+        let of_step = if self.need.gpus == 0 {
+            &self.job.gpus
+        } else {
+            &self.hold.gpus
+        };
+        let of_task = match self.need.gpus_per_task {
+            Some(each) => &of_step[(rank * each) as usize..][..each as usize],
+            None => of_step,
+        };
+
+        let of_job = variable("SLURM_JOB_GPUS").unwrap_or_default();
+        let named = self.job.gpus.iter().zip(of_job.split(','));
+        let indexes: Vec<&str> = named
+            .filter_map(|(name, index)| of_task.contains(name).then_some(index))
+            .collect();
+        command
+            .env("CUDA_VISIBLE_DEVICES", of_task.join(","))
+            .env("SLURM_STEP_GPUS", indexes.join(","))
+            .env("SLURM_GPUS_ON_NODE", of_step.len().to_string());
     }
 
     fn path(&self, pattern: &str, rank: u32) -> Result<PathBuf, Failure> {

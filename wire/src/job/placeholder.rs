@@ -14,7 +14,7 @@ use super::{FILE_COLUMN, LINE_COLUMN, TableRow};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "unknown placeholder '{name}' in '{value}' (known: %{{JOB}}, %{{CHUNK}}, %{{ATTEMPT}}, %{{RESTARTS}}, %{{NODE}}, \
-     %{{CPUS}}, numbers with leading zeros such as %{{CHUNK:4}}, and %% for a percent sign)"
+     %{{CPUS}}, %{{GPUS}}, numbers with leading zeros such as %{{CHUNK:4}}, and %% for a percent sign)"
 )]
 pub struct PlaceholderError {
     pub name: String,
@@ -36,6 +36,8 @@ pub struct PlaceholderValues<'a> {
     pub node: &'a str,
     /// The CPUs that the run holds, rounded up.
     pub cpus: u32,
+    /// The indexes of its GPUs on the machine.
+    pub gpus: &'a [usize],
 }
 
 /// The names that a job replaces.
@@ -291,6 +293,10 @@ impl PlaceholderValues<'_> {
             "RESTARTS" => self.attempt.saturating_sub(1).into(),
             "CPUS" => self.cpus.into(),
             "NODE" if width == 0 => return Some(self.node.to_owned()),
+            "GPUS" if width == 0 => {
+                let indexes: Vec<String> = self.gpus.iter().map(usize::to_string).collect();
+                return Some(indexes.join(","));
+            }
             _ => return None,
         };
         Some(format!("{number:0width$}"))
@@ -418,6 +424,7 @@ mod tests {
             attempt: 2,
             node: "w1",
             cpus: 1,
+            ..PlaceholderValues::default()
         };
         let expand = |pattern: &str| {
             expand(pattern.as_bytes(), &values).map(|path| String::from_utf8(path).unwrap())

@@ -57,7 +57,7 @@ pub(super) struct RunState {
     pub(super) user_rules: UserRules,
     /// The Unix users of the jobs that were staged.
     pub(super) users: BTreeMap<JobId, Option<UnixUser>>,
-    environment: BaseEnvironment,
+    pub(super) environment: BaseEnvironment,
     /// Reserved containers are reached at this address.
     host: IpAddr,
     /// Bytes that all programs may use together.

@@ -38,6 +38,8 @@ pub(crate) struct ChunkRun {
     pub(crate) cpus_milli: u32,
     /// The positions of its GPUs among those of the worker.
     pub(crate) gpus: Vec<u32>,
+    /// Their indexes on the machine.
+    pub(crate) gpu_indexes: Vec<usize>,
     /// The id under which the run's inputs are published. This is the job's id, unless each chunk
     /// has its own inputs.
     pub(crate) inputs: JobId,
@@ -78,6 +80,7 @@ impl ChunkRun {
             id,
             cpus_milli: job.spec.limits.cpus_milli,
             gpus: Vec::new(),
+            gpu_indexes: Vec::new(),
             job,
             chunk,
             attempt,
@@ -239,6 +242,7 @@ impl ChunkRun {
             attempt,
             node: &self.node,
             cpus: self.cpus_milli.div_ceil(1000),
+            gpus: &self.gpu_indexes,
         };
         ChunkValues {
             row: &self.row,

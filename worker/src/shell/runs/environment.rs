@@ -44,7 +44,7 @@ pub(crate) struct BaseEnvironment {
     node: String,
     pub(crate) name: Arc<str>,
     inherited: Vec<(Vec<u8>, Vec<u8>)>,
-    pub(super) gpus: Arc<Gpus>,
+    pub(crate) gpus: Arc<Gpus>,
 }
 
 impl BaseEnvironment {
@@ -113,7 +113,11 @@ impl BaseEnvironment {
                 variables.set(name, &run.expand(pattern)?);
             }
         }
-        if let Some(visible) = self.gpus.visible_to(&run.gpus) {
+        if let Some(visible) = self.gpus.visible_to(&run.gpus, isolation.is_confined()) {
+            if image.is_some() {
+                // CUDA's images ask for all GPUs, and a Docker Engine with NVIDIA's runtime adds them.
+                variables.set(b"NVIDIA_VISIBLE_DEVICES", b"void");
+            }
             variables.set(VISIBLE_DEVICES.as_bytes(), visible.as_bytes());
             variables.set(
                 b"ZG_GPUS",

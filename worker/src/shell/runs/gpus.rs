@@ -2,7 +2,8 @@
 //!
 //! A GPU has an index in `nvidia-smi`, a minor number in the name of its device file, and a UUID.
 //! The three orders may differ, and indexes change with the set of devices that a program can open.
-//! So programs get UUIDs.
+//! Many programs accept only indexes. A run that can open only its own GPUs gets those, counted from
+//! 0. Any other run gets UUIDs, because its index 0 could be the GPU of another run.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -130,10 +131,20 @@ impl Gpus {
             .then(|| word.to_ascii_lowercase())
     }
 
-    fn own<'a>(&'a self, positions: &'a [u32]) -> impl Iterator<Item = &'a Gpu> {
-        positions
+    /// The indexes on the machine of the GPUs at these positions, in ascending order.
+    pub(crate) fn indexes(&self, positions: &[u32]) -> Vec<usize> {
+        let mut indexes: Vec<usize> = positions
             .iter()
-            .map(|position| &self.all[self.offered[*position as usize]])
+            .map(|position| self.offered[*position as usize])
+            .collect();
+        indexes.sort_unstable();
+        indexes
+    }
+
+    fn own(&self, positions: &[u32]) -> impl Iterator<Item = &Gpu> {
+        self.indexes(positions)
+            .into_iter()
+            .map(|index| &self.all[index])
     }
 
     fn file_of(&self, minor: u32) -> PathBuf {
@@ -141,10 +152,27 @@ impl Gpus {
     }
 
     /// The value of `CUDA_VISIBLE_DEVICES` for a run with these GPUs. `None` if the machine has
-    /// none.
-    pub(crate) fn visible_to(&self, positions: &[u32]) -> Option<String> {
-        let uuids: Vec<&str> = self.own(positions).map(|gpu| gpu.uuid.as_str()).collect();
-        (!self.minors.is_empty()).then(|| uuids.join(","))
+    /// none. `is_confined` is true in a sandbox or a container.
+    pub(crate) fn visible_to(&self, positions: &[u32], is_confined: bool) -> Option<String> {
+        let names: Vec<String> = if is_confined && self.has_file_for_each() {
+            (0..positions.len())
+                .map(|index| index.to_string())
+                .collect()
+        } else {
+            self.own(positions).map(|gpu| gpu.uuid.clone()).collect()
+        };
+        (!self.minors.is_empty()).then(|| names.join(","))
+    }
+
+    /// True if each GPU has a device file of its own, by which it can be hidden. The parts of a
+    /// partitioned GPU (MIG) share one, and WSL has none.
+    fn has_file_for_each(&self) -> bool {
+        let mut seen = BTreeSet::new();
+        self.all.iter().all(|gpu| {
+            seen.insert(gpu.minor)
+                && !gpu.uuid.starts_with("MIG-")
+                && self.file_of(gpu.minor).exists()
+        })
     }
 
     /// The device files that a run with these GPUs must not open.
