@@ -93,7 +93,10 @@ fn a_graph_with_one_invalid_job_is_refused() {
         },
         ..a_spec(3)
     };
+    let mut with_ids = a_spec(2);
+    with_ids.command.chunk_environment = [(b"ID".to_vec(), b"%{CHUNK_ID}".to_vec())].into();
     let wrong = [
+        vec![(first, with_ids), (last, a_spec(1))],
         vec![(first, a_spec(1)), (last, after(DependencyKind::Ok, J1))],
         // A job can depend only on earlier jobs, so there are no cycles.
         vec![(first, after(DependencyKind::Ok, last)), (last, a_spec(1))],

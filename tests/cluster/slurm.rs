@@ -136,7 +136,7 @@ fn array_elements_have_ids_that_other_commands_accept() {
     slurm(&dev, &format!("scontrol release {held}")).expect_success();
     dev.wait(&held);
     let output = lines(&dev.folder().join(format!("slurm-{held}_4.out")));
-    assert_eq!(output[0], format!("{held}0000000004 {held} 4 0 hi"));
+    assert_eq!(output[0], "10 5 4 0 hi");
     assert_eq!(slurm(&dev, "squeue -h").text(), "");
 }
 
@@ -167,10 +167,7 @@ fn a_requeued_element_starts_again_under_its_id() {
         dev.job(&job)["chunks"]["finished"] == 1
     });
     let printed = lines(&output(5));
-    assert_eq!(
-        printed[..2],
-        [format!("{job}0000000005"), format!("{job}0000000005 1")]
-    );
+    assert_eq!(printed[..2], ["3", "3 1"]);
     assert!(
         matches!(&printed[2..], [note] if note.contains("DUE TO JOB REQUEUE")),
         "{printed:?}"
@@ -309,4 +306,32 @@ fn scancel_cancels_nothing_that_it_was_not_asked_to() {
         );
     }
     assert_eq!(dev.job(&job)["state"], "waiting");
+}
+
+#[test]
+fn the_numbers_after_an_array_name_its_elements() {
+    let dev = with_slurm_commands();
+    let text = |line: &str| slurm(&dev, line).expect_success().text();
+    assert_eq!(text("sbatch --parsable -H -a 5,7,20 job.sh"), "1\n");
+    assert_eq!(text("sbatch --parsable -H job.sh"), "5\n");
+
+    text("scancel 4 5");
+    assert_eq!(text("squeue -h -r -o %i=%A"), "1_5=2\n1_7=3\n");
+
+    let line = "submit --array 0-100000 --chunk-env ID=%{CHUNK_ID} -- true";
+    let refused = dev.zg(&line.split(' ').collect::<Vec<_>>());
+    assert!(
+        format!("{refused:?}").contains("at most 100000 chunks"),
+        "{refused:?}"
+    );
+}
+
+#[test]
+fn sinfo_lists_a_drained_node_with_its_reason() {
+    let dev = with_slurm_commands();
+    let reasons = || slurm(&dev, "sinfo -h -R -o %N:%E").expect_success().text();
+    assert_eq!(reasons(), "");
+
+    dev.zg(&["node", "drain", "worker1"]).expect_success();
+    assert_eq!(reasons(), "worker1:drained\n");
 }

@@ -24,7 +24,7 @@ pub use fit::{COPY_HINT, JobDemand, JobShape, Misfit, WAIT_HINT, WorkerFacts, Wo
 pub use naming::{ResultLayout, split_template};
 pub use placeholder::{
     ChunkValues, PlaceholderError, PlaceholderValues, Substitute, Substitution, TemplateNames,
-    check_placeholders, expand, replace, shell_word,
+    check_placeholders, chunk_id, expand, replace, shell_word,
 };
 pub use project::*;
 pub use rule::{SpecError, check_path};

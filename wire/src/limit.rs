@@ -23,6 +23,8 @@ pub const COPIES_MAX: u32 = 8;
 
 /// Maximum chunks in a job. Both the count and every index fit in a u32.
 pub const CHUNKS_MAX: u64 = u32::MAX as u64;
+/// Maximum chunks in a job with `%{CHUNK_ID}`. Each takes a job number, and those should stay small.
+pub const CHUNK_IDS_MAX: u64 = 100_000;
 /// The largest program that is sent in a request. A larger one is sent as a stored file.
 pub const PROGRAM_SIZE_MAX: usize = MIB;
 /// Maximum inputs of a job. More files can be given as a directory.

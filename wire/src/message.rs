@@ -109,7 +109,7 @@ messages! {
         disk_size: u64;
         /// The worker's `health_command` has not passed, so it starts no chunks.
         is_unhealthy: bool;
-    } body "Results: `num_seals` seals (u32 first, u32 count, 16 bytes), one for each assignment that the chunks belong to; `num_files` stored files with receipts; then `num_runs` runs (see Results below). Heartbeat: the credit (only to load balancers), `num_items` chunk items, then varints for each chunk in these items: its run time so far in us, and either 0, or 1 plus the thousandths of a CPU and then the bytes of memory that it uses. The varints of the last chunks may be omitted."
+    } body "Results: `num_seals` seals (u32 first, u32 count, 16 bytes), one for each assignment that the chunks belong to; `num_files` stored files with receipts; then `num_runs` runs (see Results below). Heartbeat: the credit (only to load balancers), `num_items` chunk items, then varints for each chunk in these items: its run time so far in us, and either 0, or 1 plus the thousandths of a CPU and then the bytes of memory that it uses. The varints of the last chunks may be omitted. If none are, two more may follow for each measured chunk: its CPU time so far in us, and its peak memory."
 
     /// Requests a file, or a range of it. The original 41-byte form is answered with the whole content in one multipart message.
     3 FileRequest "file_request" from [Master LoadBalancer Worker Storage Gateway Client] min 41 {

@@ -7,7 +7,7 @@ mod totals;
 pub use answer::{
     AccountRecord, AccountUse, Awaited, ChunkCounts, ChunkRecord, EventRecord, FileRecord,
     JobRecord, KeyRecord, NodeHealth, NodeList, NodeRecord, Placement, RestoreRecord, RunLoad,
-    StateRecord, StatusRecord, WorkerOffer,
+    RunTotals, StateRecord, StatusRecord, WorkerOffer,
 };
 pub use totals::{DURATION_BOUNDS_US, DurationCounts, Totals};
 

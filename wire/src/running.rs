@@ -2,8 +2,9 @@
 //!
 //! The body lists the running ranges, then how long each chunk has run and what it uses. It
 //! contains durations instead of start times because the clocks of two machines may differ.
+//! The totals of the measured chunks come last, where masters of 0.1 ignore them.
 
-use crate::record::{ChunkItem, RunLoad, records_bytes, records_of};
+use crate::record::{ChunkItem, RunLoad, RunTotals, records_bytes, records_of};
 use crate::{DecodeError, Duration, JobId, Reader, Writer};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,6 +25,8 @@ pub fn encode_running(
 ) -> Vec<u8> {
     let mut to = Writer::new();
     to.raw(records_bytes(items));
+
+    let mut totals = Vec::new();
     for (age, load) in runs {
         to.varint(u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
         match load {
@@ -32,6 +35,11 @@ pub fn encode_running(
                 .varint(load.memory),
             None => to.varint(0),
         };
+        totals.extend(load.map(|load| load.totals));
+    }
+
+    for totals in totals.into_iter().map_while(|totals| totals) {
+        to.varint(totals.cpu_us).varint(totals.memory_peak);
     }
     to.bytes
 }
@@ -52,15 +60,17 @@ pub fn decode_running(
             .map(move |chunk| (job, chunk, attempt))
     });
 
+    let mut totals = Reader::new(&body[size_of_val(items)..]);
+    let has_totals = items
+        .iter()
+        .flat_map(|item| item.range().chunks())
+        .all(|_| read_run(&mut totals).is_some());
+
     Ok(chunks.map_while(move |(job, chunk, attempt)| {
-        let age = Duration::from_micros(ages.varint().ok()?);
-        let load = match ages.varint().ok()?.checked_sub(1) {
-            Some(cpus_milli) => Some(RunLoad {
-                cpus_milli,
-                memory: ages.varint().ok()?,
-            }),
-            None => None,
-        };
+        let (age, mut load) = read_run(&mut ages)?;
+        if let Some(load) = load.as_mut().filter(|_| has_totals) {
+            load.totals = read_totals(&mut totals);
+        }
         Some(RunningChunk {
             job,
             chunk,
@@ -69,6 +79,27 @@ pub fn decode_running(
             load,
         })
     }))
+}
+
+/// Reads the age and the load of a chunk.
+fn read_run(from: &mut Reader<'_>) -> Option<(Duration, Option<RunLoad>)> {
+    let age = Duration::from_micros(from.varint().ok()?);
+    let load = match from.varint().ok()?.checked_sub(1) {
+        Some(cpus_milli) => Some(RunLoad {
+            cpus_milli,
+            memory: from.varint().ok()?,
+            totals: None,
+        }),
+        None => None,
+    };
+    Some((age, load))
+}
+
+fn read_totals(from: &mut Reader<'_>) -> Option<RunTotals> {
+    Some(RunTotals {
+        cpu_us: from.varint().ok()?,
+        memory_peak: from.varint().ok()?,
+    })
 }
 
 #[cfg(test)]

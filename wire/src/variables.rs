@@ -59,6 +59,16 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
     ]),
 ];
 
+/// Variables from which OpenMP, the numerical libraries, Python, joblib and R take the size of
+/// their pools.
+pub const POOL_VARIABLES: [&str; 5] = [
+    "OMP_NUM_THREADS",
+    "PYTHON_CPU_COUNT",
+    "LOKY_MAX_CPU_COUNT",
+    "MC_CORES",
+    "R_PARALLELLY_AVAILABLECORES_FALLBACK",
+];
+
 /// True for the variables above that begin with `ZG_`. They are no part of a job's work, even if it
 /// sets them.
 pub fn is_ours(name: &[u8]) -> bool {

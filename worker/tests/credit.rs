@@ -53,6 +53,7 @@ fn measure(worker: &mut Scenario, used: &[u64]) {
             RunLoad {
                 cpus_milli: 0,
                 memory: mib * MIB,
+                totals: None,
             },
         )
     };

@@ -69,6 +69,17 @@ impl Connection {
         })
     }
 
+    /// Returns the job of any account that has the highest number below this one.
+    pub fn job_before(&mut self, number: u64) -> Result<Option<JobRecord>, ClientError> {
+        let question = ListJobs {
+            with_ended: true,
+            of_all_users: true,
+            is_newest_first: true,
+            page: Paging::new(number, 1),
+        };
+        Ok(self.ask(&question)?.items.pop())
+    }
+
     /// Returns the jobs with numbers above `first` and up to `last`.
     pub(crate) fn jobs_between(
         &mut self,

@@ -229,7 +229,8 @@ pub struct JobRequest {
     /// Set an environment variable that differs for each chunk, e.g. SEED=7%{CHUNK}
     ///
     /// The value may contain columns, and %{JOB}, %{CHUNK}, %{ATTEMPT}, %{RESTARTS} (the attempt
-    /// minus 1), %{CPUS}, and %{NODE}, the name of the worker. %{CHUNK:4} is padded with zeros to
+    /// minus 1), %{CPUS}, %{GPUS} (their indexes on the machine), %{NODE} (the name of the worker),
+    /// and %{CHUNK_ID}, a number that no other job or chunk has. %{CHUNK:4} is padded with zeros to
     /// four digits, and %% is a percent sign. A variable with %{RESTARTS} is not set in the first
     /// attempt.
     #[arg(long, value_name = "NAME=VALUE", help_heading = COMMAND)]

@@ -33,11 +33,16 @@ impl JobAllocation {
         let scratch =
             std::env::var_os("ZG_SCRATCH_DIR").map_or_else(std::env::temp_dir, PathBuf::from);
         let gpus = variable("CUDA_VISIBLE_DEVICES");
+        let held = variable("ZG_CPUS")
+            .parse::<f64>()
+            .map_or(1, |cpus| cpus.ceil() as u32);
+
         Self {
             directory: scratch.join(".srun"),
-            cpus: variable("ZG_CPUS")
-                .parse::<f64>()
-                .map_or(1, |cpus| cpus.ceil() as u32),
+            cpus: variable("SLURM_CPUS_ON_NODE")
+                .parse()
+                .unwrap_or(held)
+                .min(held),
             gpus: gpus
                 .split(',')
                 .filter(|gpu| !gpu.is_empty())

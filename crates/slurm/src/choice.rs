@@ -122,10 +122,11 @@ impl Choice {
     }
 
     /// Returns the jobs that match the filters and `ids`. `ended` includes jobs that have ended.
+    /// The own ids of elements are resolved.
     pub fn jobs(
         &self,
         connection: &mut Connection,
-        ids: &[SlurmId],
+        ids: &mut [SlurmId],
         ended: bool,
     ) -> Result<Vec<JobRecord>, Failure> {
         check_cluster(self.clusters.as_deref())?;
@@ -138,6 +139,9 @@ impl Choice {
             .collect();
         let is_own = self.me || !users.is_empty() && users.iter().all(|user| *user == own);
         let mut jobs = connection.jobs_of(ended || !ids.is_empty(), !is_own)?;
+        for id in ids.iter_mut() {
+            id.resolve_among(&jobs);
+        }
 
         let names: Vec<&str> = self
             .name

@@ -117,7 +117,7 @@ pub fn of_letters(
     Ok(pieces)
 }
 
-/// Parses the list of `squeue --Format`, in which each field is `NAME[:[.][WIDTH][SUFFIX]]`.
+/// Parses the list of `--Format`, in which each field is `NAME[:[.][WIDTH][SUFFIX]]`.
 pub fn of_long_names(format: &str, letters: &[(char, &str, &str)]) -> Vec<FormatPiece> {
     let mut pieces = Vec::new();
     for part in format.split(',').filter(|part| !part.is_empty()) {
@@ -152,6 +152,11 @@ pub fn of_long_names(format: &str, letters: &[(char, &str, &str)]) -> Vec<Format
         pieces.push(FormatPiece::Text(suffix.into()));
     }
     pieces
+}
+
+pub fn invalid_field(name: &str) -> Failure {
+    Failure::usage(format!("Invalid field requested: \"{name}\""))
+        .hint("See the manual's chapter on Slurm")
 }
 
 pub fn columns(pieces: &[FormatPiece]) -> impl Iterator<Item = &Column> {

@@ -1,18 +1,23 @@
 //! Job ids as Slurm's tools expect them.
 //!
 //! The id of a job is its number. Each element of an array also has an id of its own, as in Slurm:
-//! the job's number, followed by the element's number padded to ten digits. So element 3 of job 12
-//! is `12_3` or `120000000003`.
+//! one of the numbers that follow the job's. Programs use it as a seed or to choose a port, so it
+//! is small.
+//!
+//! Those numbers are not reserved for a very large array, or for one from `zg submit`. Its elements
+//! have long ids: the job's number, followed by the element's number padded to ten digits.
 
-use client::ParseError;
+use client::{ClientError, Connection, ParseError};
 use wire::ArraySpec;
+use wire::job::chunk_id;
+use wire::limit::CHUNK_IDS_MAX;
+use wire::record::JobRecord;
 
-/// Number of digits at the end of an element's id that hold the element's number.
+use crate::pattern::placeholder;
+
+/// Number of digits at the end of a long id that hold the element's number.
 const ELEMENT_DIGITS: u32 = 10;
 const ELEMENTS: u64 = 10_u64.pow(ELEMENT_DIGITS);
-
-/// The id of an element as a pattern for `--chunk-env` and `--stdout`.
-pub const ELEMENT_ID: &str = "%{JOB}%{CHUNK:10}";
 
 /// A job, or some elements of an array.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,8 +27,57 @@ pub struct SlurmId {
     pub elements: Option<ArraySpec>,
 }
 
-pub fn of_element(job: u64, element: u64) -> u64 {
-    job.saturating_mul(ELEMENTS).saturating_add(element)
+impl SlurmId {
+    fn element(job: u64, element: u64) -> Self {
+        let elements = ArraySpec {
+            parts: vec![(element, element, 1)],
+            running_max: None,
+        };
+        Self {
+            job,
+            elements: Some(elements),
+        }
+    }
+
+    /// If this is the own id of an element of one of these jobs, names that job and element instead.
+    pub fn resolve_among(&mut self, jobs: &[JobRecord]) {
+        if self.elements.is_some() {
+            return;
+        }
+
+        for job in jobs.iter().filter(|job| job.has_chunk_ids) {
+            let index = self.job.checked_sub(chunk_id(job.number, 0));
+            if let Some(index) = index.filter(|index| *index < job.array.count()) {
+                *self = Self::element(job.number, job.array.number(index as u32));
+                return;
+            }
+        }
+    }
+
+    /// Like `resolve_among`, for all jobs of the cluster.
+    pub fn resolve(&mut self, connection: &mut Connection) -> Result<(), ClientError> {
+        if self.elements.is_none() {
+            self.resolve_among(connection.job_before(self.job)?.as_slice());
+        }
+        Ok(())
+    }
+}
+
+/// The own id of a new job or of its elements, as a pattern for `--chunk-env` and `--stdout`. It is
+/// padded to `width` digits.
+pub fn pattern(array: Option<&ArraySpec>, width: usize) -> String {
+    match array {
+        None => placeholder("JOB", width),
+        Some(array) if array.count() <= CHUNK_IDS_MAX => placeholder("CHUNK_ID", width),
+        Some(_) => format!("%{{JOB}}%{{CHUNK:{ELEMENT_DIGITS}}}"),
+    }
+}
+
+pub fn of_element(job: &JobRecord, element: u64) -> u64 {
+    match job.array.index(element).filter(|_| job.has_chunk_ids) {
+        Some(index) => chunk_id(job.number, index),
+        None => job.number.saturating_mul(ELEMENTS).saturating_add(element),
+    }
 }
 
 /// Joins ascending numbers into the parts of an array.
@@ -63,15 +117,7 @@ impl std::str::FromStr for SlurmId {
                 Some(ArraySpec::parse(list).map_err(|_| wrong())?)
             }
             None if number >= ELEMENTS => {
-                let element = number % ELEMENTS;
-                let elements = ArraySpec {
-                    parts: vec![(element, element, 1)],
-                    running_max: None,
-                };
-                return Ok(Self {
-                    job: number / ELEMENTS,
-                    elements: Some(elements),
-                });
+                return Ok(Self::element(number / ELEMENTS, number % ELEMENTS));
             }
             None => None,
         };
@@ -99,21 +145,10 @@ pub fn parse_list(text: &str) -> Result<Vec<SlurmId>, ParseError> {
 mod tests {
     use super::*;
 
-    fn element(job: u64, element: u64) -> SlurmId {
-        SlurmId {
-            job,
-            elements: Some(ArraySpec {
-                parts: vec![(element, element, 1)],
-                running_max: None,
-            }),
-        }
-    }
-
     #[test]
     fn an_element_has_two_ids() {
-        assert_eq!(of_element(12, 3), 120_000_000_003);
         for text in ["12_3", "120000000003", "12_3.batch"] {
-            assert_eq!(text.parse(), Ok(element(12, 3)), "{text}");
+            assert_eq!(text.parse(), Ok(SlurmId::element(12, 3)), "{text}");
         }
         assert_eq!(
             "12.batch".parse(),

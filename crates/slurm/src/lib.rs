@@ -22,8 +22,10 @@ mod scontrol;
 mod sinfo;
 mod squeue;
 mod srun;
+mod sstat;
 mod state;
 mod step;
+mod table;
 mod task;
 mod time;
 
@@ -69,7 +71,7 @@ type Command = fn(&Context, Vec<OsString>) -> CommandResult;
 type HelpText = fn() -> String;
 
 /// The name of each command, what it does, and its help text.
-const COMMANDS: [(&str, Command, HelpText); 9] = [
+const COMMANDS: [(&str, Command, HelpText); 10] = [
     ("sbatch", sbatch::execute, || {
         options::help("sbatch [OPTIONS] [SCRIPT [ARGUMENTS]]")
     }),
@@ -81,6 +83,7 @@ const COMMANDS: [(&str, Command, HelpText); 9] = [
     }),
     ("squeue", squeue::execute, help::<squeue::SqueueCommand>),
     ("sacct", sacct::execute, help::<sacct::SacctCommand>),
+    ("sstat", sstat::execute, help::<sstat::SstatCommand>),
     ("scancel", scancel::execute, help::<scancel::ScancelCommand>),
     ("scontrol", scontrol::execute, || {
         format!(

@@ -35,3 +35,12 @@ pub fn expand(
     }
     Ok(path + rest)
 }
+
+/// The placeholder of a number that is padded to `width` digits.
+pub fn placeholder(name: &str, width: usize) -> String {
+    if width == 0 {
+        format!("%{{{name}}}")
+    } else {
+        format!("%{{{name}:{width}}}")
+    }
+}

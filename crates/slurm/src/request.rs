@@ -20,7 +20,7 @@ use wire::resources::WHOLE;
 use wire::{ArraySpec, DependencyKind, ErrorCode, SignalTarget};
 
 use crate::environment::{exports_all, inherited};
-use crate::id::{self, ELEMENT_ID, SlurmId};
+use crate::id::{self, SlurmId};
 use crate::options::{check_nodes, count, is_given, text};
 use crate::time::{next_moment, time_limit};
 use crate::{CLUSTER, PARTITION, QOS, pattern, place, user_name};
@@ -61,7 +61,10 @@ pub fn request(
     let places = place::request(matches, tasks(matches)?.unwrap_or(1))?;
     let gpus = places.gpus.map_or(0, |gpus| gpus.0 / WHOLE);
     let (cpus, mem) = resources(matches, gpus)?;
-    let files = stream_files(matches, streams, &directory, array.is_some(), &name)?;
+    // Zero means all memory of the node. A chunk without a limit has that if it runs alone.
+    let has_all_memory =
+        [memory(matches, "mem")?, memory(matches, "mem-per-cpu")?].contains(&Some(0));
+    let files = stream_files(matches, streams, &directory, array.as_ref(), &name)?;
 
     let priority = text(matches, "nice").map(priority).transpose()?;
     let export = text(matches, "export").unwrap_or("ALL");
@@ -94,6 +97,7 @@ pub fn request(
         cpus: Some(Cpus(cpus.saturating_mul(1_000))),
         cwd: Some(escaped(&directory).into()),
         env: inherited(export).into_iter().map(Variable::from).collect(),
+        exclusive: places.exclusive || has_all_memory,
         host_tmp: true,
         name: Some(name.clone().into()),
         mem: mem
@@ -137,15 +141,15 @@ fn stream_files(
     matches: &ArgMatches,
     streams: &DefaultStreams,
     directory: &Path,
-    is_array: bool,
+    array: Option<&ArraySpec>,
     name: &str,
 ) -> Result<StreamFiles, Failure> {
     let step = match streams {
         DefaultStreams::File => "batch",
         DefaultStreams::Kept => "0",
     };
-    let pattern = |value: &str| output_pattern(value, directory, is_array, name, step);
-    let default = if is_array {
+    let pattern = |value: &str| output_pattern(value, directory, array, name, step);
+    let default = if array.is_some() {
         "slurm-%A_%a.out"
     } else {
         "slurm-%j.out"
@@ -240,7 +244,13 @@ fn set_variables(
         }
     }
 
-    for (name, value) in chunk_variables(request.array.is_some()) {
+    let id = id::pattern(request.array.as_ref().map(|array| &array.0), 0);
+    // With `--mem=0`, the chunk holds more CPUs than the job has asked for.
+    let cpus = match request.cpus {
+        Some(Cpus(milli)) if !matches.contains_id("exclusive") => (milli / 1_000).to_string(),
+        Some(_) | None => "%{CPUS}".into(),
+    };
+    for (name, value) in chunk_variables(&id, &cpus, request.array.is_some()) {
         request.chunk_env.push(format!("{name}={value}").into());
     }
     if request.gpus.is_some() {
@@ -285,7 +295,8 @@ fn resource_variables(
 ) -> Result<SlurmVariables, Failure> {
     let given = |option: &str| text(matches, option).map(str::to_owned);
     let mebibytes = |option: &str| {
-        Ok::<_, Failure>(memory(matches, option)?.map(|bytes| (bytes >> 20).to_string()))
+        let bytes = memory(matches, option)?.filter(|bytes| *bytes > 0);
+        Ok::<_, Failure>(bytes.map(|bytes| (bytes >> 20).to_string()))
     };
     let tasks = tasks(matches)?.map(|tasks| tasks.to_string());
 
@@ -335,8 +346,7 @@ fn array_variables(array: &ArraySpec) -> SlurmVariables {
 }
 
 /// The variables whose values the worker completes for each chunk.
-fn chunk_variables(is_array: bool) -> Vec<(&'static str, &'static str)> {
-    let id = if is_array { ELEMENT_ID } else { "%{JOB}" };
+fn chunk_variables<'a>(id: &'a str, cpus: &'a str, is_array: bool) -> Vec<(&'static str, &'a str)> {
     let mut of_chunk = vec![
         ("SLURM_JOB_ID", id),
         ("SLURM_JOBID", id),
@@ -344,8 +354,8 @@ fn chunk_variables(is_array: bool) -> Vec<(&'static str, &'static str)> {
         ("SLURM_NODELIST", "%{NODE}"),
         ("SLURMD_NODENAME", "%{NODE}"),
         ("HOSTNAME", "%{NODE}"),
-        ("SLURM_CPUS_ON_NODE", "%{CPUS}"),
-        ("SLURM_JOB_CPUS_PER_NODE", "%{CPUS}"),
+        ("SLURM_CPUS_ON_NODE", cpus),
+        ("SLURM_JOB_CPUS_PER_NODE", cpus),
         ("SLURM_RESTART_COUNT", "%{RESTARTS}"),
     ];
     if is_array {
@@ -532,6 +542,27 @@ fn dependencies(value: &str) -> Result<Vec<After>, Failure> {
     Ok(after)
 }
 
+/// Names the array and the element in each dependency that has an element's own id.
+pub fn resolve_dependencies(
+    connection: &mut client::Connection,
+    request: &mut JobRequest,
+) -> Result<(), Failure> {
+    for after in &mut request.after {
+        if let After::Job {
+            job,
+            chunk: chunk @ None,
+            ..
+        } = after
+            && let Ok(mut id) = job.parse::<SlurmId>()
+        {
+            id.resolve(connection)?;
+            *job = id.job.to_string();
+            *chunk = id.elements.map(|elements| elements.number(0));
+        }
+    }
+    Ok(())
+}
+
 /// Escapes the percent signs in a path.
 fn escaped(path: &Path) -> PathBuf {
     PathBuf::from(OsString::from_vec(
@@ -543,23 +574,16 @@ fn escaped(path: &Path) -> PathBuf {
 fn output_pattern(
     value: &str,
     directory: &Path,
-    is_array: bool,
+    array: Option<&ArraySpec>,
     name: &str,
     step: &str,
 ) -> Result<PathBuf, Failure> {
     let path = pattern::expand(value, |letter, width| {
-        let number = |name: &str| {
-            if width == 0 {
-                format!("%{{{name}}}")
-            } else {
-                format!("%{{{name}:{width}}}")
-            }
-        };
         Some(match letter {
             '%' => "%%".to_owned(),
-            'j' | 'J' if is_array => ELEMENT_ID.into(),
-            'A' | 'j' | 'J' => number("JOB"),
-            'a' if is_array => number("CHUNK"),
+            'j' | 'J' => id::pattern(array, width),
+            'A' => pattern::placeholder("JOB", width),
+            'a' if array.is_some() => pattern::placeholder("CHUNK", width),
             'a' => pattern::NO_ELEMENT.into(),
             'N' => "%{NODE}".into(),
             'n' | 't' => format!("{:0width$}", 0),
@@ -604,8 +628,9 @@ mod tests {
 
     #[test]
     fn output_patterns_become_placeholders() {
-        let path = |value: &str, is_array| {
-            let path = output_pattern(value, Path::new("/a%b"), is_array, "x", "batch");
+        let path = |value: &str, is_array: bool| {
+            let array = is_array.then(|| ArraySpec::plain(2));
+            let path = output_pattern(value, Path::new("/a%b"), array.as_ref(), "x", "batch");
             path.map(|path| path.to_string_lossy().into_owned())
                 .map_err(|error| error.message)
         };
@@ -615,7 +640,7 @@ mod tests {
         );
         assert_eq!(
             path("/logs/%x-%4a_%j_%t%%", true),
-            Ok("/logs/x-%{CHUNK:4}_%{JOB}%{CHUNK:10}_0%%".into())
+            Ok("/logs/x-%{CHUNK:4}_%{CHUNK_ID}_0%%".into())
         );
         assert_eq!(path("%j.log", false), Ok("/a%%b/%{JOB}.log".into()));
         assert!(path("%y", false).is_err());
@@ -652,7 +677,8 @@ mod tests {
                 .to_string()
         };
         assert_eq!(id("run.sh"), "%{JOB}");
-        assert_eq!(id("--array 0 run.sh"), "%{JOB}%{CHUNK:10}");
+        assert_eq!(id("--array 0 run.sh"), "%{CHUNK_ID}");
+        assert_eq!(id("--array 0-100000 run.sh"), "%{JOB}%{CHUNK:10}");
         assert_eq!(
             flags_of("--array 0").unwrap().array.unwrap().0.running_max,
             Some(1)

@@ -8,13 +8,13 @@ use std::rc::Rc;
 
 use client::report::Failure;
 use client::{ClientError, Connection, JobRequest, shape};
-use wire::record::{ChunkRecord, JobRecord};
+use wire::record::{ChunkRecord, JobRecord, RunLoad};
 use wire::{ArraySpec, ChunkRange, ChunkSet, ChunkState, ErrorCode, JobId, JobState, NodeId};
 
 use crate::id::{SlurmId, runs};
 use crate::state::{COMPLETING, LIVE, PENDING, RUNNING, SlurmState, state_of};
 use crate::{PARTITION, QOS, user_name};
-pub use field::{Style, check_fields, print_rows};
+pub use field::{Style, check_fields, duration, print_rows};
 
 /// Number of chunk records in one request.
 const PAGE_LENGTH: u32 = 10_000;
@@ -104,6 +104,11 @@ impl Row {
             .element()
             .and_then(|element| self.job.array.index(element));
         chunk.map_or(ChunkRange::new(0, u32::MAX), ChunkRange::one)
+    }
+
+    /// What a running job uses; `None` = it is not measured.
+    pub fn load(&self) -> Option<RunLoad> {
+        self.chunk.as_ref()?.load
     }
 
     pub fn element(&self) -> Option<u64> {

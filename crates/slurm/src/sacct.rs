@@ -4,14 +4,13 @@ use std::ffi::OsString;
 
 use clap::Parser;
 use terminal::context::CommandResult;
-use terminal::output::print;
-use wire::WallTime;
 
 use crate::Context;
 use crate::choice::{Choice, parsed};
-use crate::format::{Column, FormatPiece, converted, line, of_names, separated};
-use crate::row::{Row, RowFilter, Style, add_requests, check_fields, print_rows};
+use crate::format::invalid_field;
+use crate::row::{Row, RowFilter, Style, add_requests};
 use crate::state::{STATES, parse_states};
+use crate::table::{TableOptions, table_columns};
 use crate::time::moment;
 
 /// The headers and default widths of the fields of `sacct`. Others are 10 wide, and have the header
@@ -43,14 +42,8 @@ pub struct SacctCommand {
     /// Omit job steps
     #[arg(short = 'X', long)]
     allocations: bool,
-    #[arg(short = 'n', long)]
-    noheader: bool,
-    #[arg(short = 'P', long)]
-    parsable2: bool,
-    #[arg(short, long)]
-    parsable: bool,
-    #[arg(long, default_value = "|")]
-    delimiter: String,
+    #[command(flatten)]
+    table: TableOptions,
     #[arg(short = 'o', long, alias = "fields", value_name = "FIELDS")]
     format: Vec<String>,
     #[arg(short = 'S', long, value_name = "TIME")]
@@ -65,11 +58,6 @@ pub struct SacctCommand {
     /// There is one cluster
     #[arg(short = 'L', long = "allclusters")]
     _allclusters: bool,
-    /// Show memory in the unit in which it is recorded
-    #[arg(long)]
-    noconvert: bool,
-    #[arg(long, value_name = "UNIT", value_parser = ["K", "M", "G", "T"])]
-    units: Option<String>,
     #[arg(short, long)]
     brief: bool,
 }
@@ -88,27 +76,9 @@ impl SacctCommand {
     }
 }
 
-fn accounting_columns(format: &str) -> Vec<Column> {
-    let mut columns = of_names(format, 0);
-    for column in &mut columns {
-        let known = ACCOUNTING_COLUMNS
-            .iter()
-            .find(|(header, _)| header.eq_ignore_ascii_case(&column.field));
-        let (header, width) = known.map_or((column.header.clone(), 10), |(header, width)| {
-            ((*header).into(), *width)
-        });
-        column.header = header;
-        if column.width == 0 {
-            column.width = width;
-            column.is_right = !column.header.starts_with("JobID");
-        }
-    }
-    columns
-}
-
 pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let mut command = parsed::<SacctCommand>(words)?;
-    let ids = command.choice.ids(&[])?;
+    let mut ids = command.choice.ids(&[])?;
     let states = command
         .choice
         .states
@@ -117,7 +87,10 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         .transpose()?
         .unwrap_or(STATES.to_vec());
     command.choice.me |= ids.is_empty() && command.choice.user.is_none() && !command.allusers;
-    let columns = accounting_columns(&command.field_list());
+    let columns = table_columns(&command.field_list(), ACCOUNTING_COLUMNS);
+    if let Some(column) = columns.iter().find(|it| !Row::has_field(&it.field)) {
+        return Err(invalid_field(&column.field));
+    }
 
     let mut connection = context.connect()?;
     let now = connection.clock().wall();
@@ -129,7 +102,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         .map(moment)
         .transpose()?;
     let until = command.endtime.as_deref().map(moment).transpose()?;
-    let mut jobs = command.choice.jobs(&mut connection, &ids, true)?;
+    let mut jobs = command.choice.jobs(&mut connection, &mut ids, true)?;
     jobs.retain(|job| {
         let is_late = job
             .finished_at
@@ -155,44 +128,9 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         columns.iter().map(|column| &*column.field),
     );
 
-    print_table(&command, columns, &rows, now)
-}
-
-fn print_table(
-    command: &SacctCommand,
-    columns: Vec<Column>,
-    rows: &[Row],
-    now: WallTime,
-) -> CommandResult {
-    let is_parsable = command.parsable || command.parsable2;
-    let delimiter = is_parsable.then_some(command.delimiter.as_str());
-    let mut pieces = separated(columns, delimiter);
-    if !command.parsable2 {
-        pieces.push(FormatPiece::Text(delimiter.unwrap_or(" ").into()));
-    }
-    check_fields(&pieces)?;
-
-    if !command.noheader {
-        print(&line(&pieces, |column| column.header.clone()));
-        if !is_parsable {
-            print(&line(&pieces, |column| "-".repeat(column.width)));
-        }
-    }
-
-    print_rows(rows, &pieces, |row, column| {
-        let mut value = row
-            .field(&column.field, Style::Accounting, now)
-            .unwrap_or_default();
-        let is_memory = ["ReqMem", "MaxRSS", "AveRSS"].contains(&&*column.header);
-        if is_memory && !command.noconvert {
-            value = converted(&value, command.units.as_deref());
-        }
-
-        // A plus shows that a value was cut.
-        if column.width > 0 && value.chars().count() > column.width {
-            value = value.chars().take(column.width - 1).chain(['+']).collect();
-        }
-        value
+    command.table.print(columns, &rows, |row, column| {
+        row.field(&column.field, Style::Accounting, now)
+            .unwrap_or_default()
     })
 }
 

@@ -76,6 +76,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     request.env.push("ENVIRONMENT=BATCH".to_owned().into());
 
     let mut connection = context.connect()?;
+    request::resolve_dependencies(&mut connection, &mut request)?;
     let program = [OsString::from("./"), name].join("".as_ref());
     let command = [vec![program], script.arguments].concat();
     let command = command.into_iter().map(Text::from).collect();

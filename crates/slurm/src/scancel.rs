@@ -68,7 +68,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let command = parsed::<ScancelCommand>(words)?;
     let signal = command.signal_to_send()?;
     command.choice.check_exact(&command.ids)?;
-    let ids = command.choice.ids(&command.ids)?;
+    let mut ids = command.choice.ids(&command.ids)?;
     let states = command
         .choice
         .states
@@ -88,7 +88,8 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let mut exit = 0;
     if states.is_none() && !command.choice.is_narrow() {
         check_cluster(command.choice.clusters.as_deref())?;
-        for id in &ids {
+        for id in &mut ids {
+            id.resolve(&mut connection)?;
             if !cancel(&mut connection, id)? {
                 exit = 1;
                 if !command.quiet {
@@ -102,7 +103,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         return Ok(exit);
     }
 
-    let jobs = command.choice.jobs(&mut connection, &ids, false)?;
+    let jobs = command.choice.jobs(&mut connection, &mut ids, false)?;
     let states = states.unwrap_or(vec![PENDING, RUNNING]);
     let rows = command.choice.rows(
         &mut connection,
@@ -122,7 +123,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
 fn send_signal(
     connection: &mut Connection,
     command: &ScancelCommand,
-    ids: Vec<SlurmId>,
+    mut ids: Vec<SlurmId>,
     signal: u8,
 ) -> CommandResult {
     let target = match (command.full, command.batch) {
@@ -131,7 +132,7 @@ fn send_signal(
         (false, false) => SignalTarget::Steps,
     };
 
-    let jobs = command.choice.jobs(connection, &ids, false)?;
+    let jobs = command.choice.jobs(connection, &mut ids, false)?;
     let states = command
         .choice
         .states

@@ -47,7 +47,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         }
         ["write", "batch_script", id, rest @ ..] => {
             let mut connection = context.connect()?;
-            let id = ids(id)?.pop().ok_or_else(unknown)?;
+            let id = ids(&mut connection, &[id])?.pop().ok_or_else(unknown)?;
             write_script(&mut connection, &id, rest)?;
         }
         ["requeue", rest @ ..] if !rest.is_empty() => return requeue_jobs(context, rest),
@@ -91,9 +91,9 @@ fn show_hostnames(rest: &[&str]) -> Result<(), Failure> {
 }
 
 fn show_jobs(context: &Context, lists: &[&str], is_one_line: bool) -> Result<(), Failure> {
-    let ids = all_ids(lists)?;
-
     let mut connection = context.connect()?;
+    let ids = ids(&mut connection, lists)?;
+
     let now = connection.clock().wall();
     let jobs = if ids.is_empty() {
         connection.jobs(false)?
@@ -170,7 +170,7 @@ fn show_config() {
 
 fn hold_or_release(context: &Context, change: &str, lists: &[&str]) -> Result<(), Failure> {
     let mut connection = context.connect()?;
-    for id in all_ids(lists)? {
+    for id in ids(&mut connection, lists)? {
         if id.elements.is_some() {
             let message = format!(
                 "an array can only be held as a whole: scontrol {change} {}",
@@ -226,7 +226,7 @@ fn update(context: &Context, words: &[&str]) -> Result<(), Failure> {
 
     let mut connection = context.connect()?;
     let mut changes = Vec::new();
-    for id in ids(list)? {
+    for id in ids(&mut connection, &[list])? {
         if id.elements.is_some() {
             return Err(Failure::usage(format!(
                 "an array can only be updated as a whole: JobId={}",
@@ -304,7 +304,7 @@ fn step_of(job: &JobRecord, key: &str, value: &str) -> Result<JobStep, Failure> 
 fn requeue_jobs(context: &Context, lists: &[&str]) -> CommandResult {
     let mut connection = context.connect()?;
     let mut exit = 0;
-    for id in all_ids(lists)? {
+    for id in ids(&mut connection, lists)? {
         let selector = ChunkSelector {
             job: id.job.to_string(),
             chunks: id.elements,
@@ -333,16 +333,13 @@ fn check_requeue(connection: &mut Connection, number: u64) -> Result<(), Failure
     Ok(())
 }
 
-fn ids(text: &str) -> Result<Vec<SlurmId>, Failure> {
-    parse_list(text).map_err(|error| Failure::usage(error.to_string()))
-}
-
-fn all_ids(lists: &[&str]) -> Result<Vec<SlurmId>, Failure> {
-    let mut all = Vec::new();
-    for list in lists {
-        all.extend(ids(list)?);
+fn ids(connection: &mut Connection, lists: &[&str]) -> Result<Vec<SlurmId>, Failure> {
+    let mut ids =
+        parse_list(&lists.join(",")).map_err(|error| Failure::usage(error.to_string()))?;
+    for id in &mut ids {
+        id.resolve(connection)?;
     }
-    Ok(all)
+    Ok(ids)
 }
 
 /// The lines of `scontrol show job`: the name under which each field is printed, and the field.

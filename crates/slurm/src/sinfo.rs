@@ -3,15 +3,16 @@
 use std::ffi::OsString;
 
 use clap::Parser;
+use client::escape::printable;
 use client::report::Failure;
 use terminal::context::CommandResult;
 use terminal::output::print;
-use wire::record::NodeRecord;
-use wire::resources::WHOLE;
+use wire::record::{NodeRecord, RunLoad};
+use wire::resources::{WHOLE, thousandths_text};
 use wire::{NodeState, Role};
 
 use crate::choice::{check_cluster, parsed};
-use crate::format::{columns, line, of_letters};
+use crate::format::{FormatPiece, columns, invalid_field, line, of_letters, of_long_names};
 use crate::place::{gres, hosts};
 use crate::{Context, PARTITION};
 
@@ -28,6 +29,11 @@ pub struct SinfoCommand {
     noheader: bool,
     #[arg(short = 'o', long, value_name = "FORMAT")]
     format: Option<String>,
+    #[arg(short = 'O', long = "Format", value_name = "FIELDS")]
+    fields: Option<String>,
+    /// Only the nodes that take no jobs, with the reasons
+    #[arg(short = 'R', long)]
+    list_reasons: bool,
     /// One row for each node
     #[arg(short = 'N', long = "Node")]
     node: bool,
@@ -62,26 +68,79 @@ const STATES: [(&str, &str); 5] = [
     ("down", "down"),
 ];
 /// The fields that summarize the nodes of a row.
-const SUMS: [&str; 5] = ["nodes_ai", "cpus_aiot", "nodes", "nodes_aiot", "nodelist"];
+const SUMS: [&str; 5] = ["nodeai", "cpusstate", "nodes", "nodeaiot", "nodelist"];
 
 const INFO_LETTERS: &[(char, &str, &str)] = &[
-    ('A', "nodes_ai", "NODES(A/I)"),
-    ('C', "cpus_aiot", "CPUS(A/I/O/T)"),
+    ('A', "nodeai", "NODES(A/I)"),
+    ('C', "cpusstate", "CPUS(A/I/O/T)"),
     ('D', "nodes", "NODES"),
-    ('F', "nodes_aiot", "NODES(A/I/O/T)"),
+    ('E', "reason", "REASON"),
+    ('F', "nodeaiot", "NODES(A/I/O/T)"),
     ('G', "gres", "GRES"),
+    ('H', "timestamp", "TIMESTAMP"),
+    ('L', "defaulttime", "DEFAULTTIME"),
     ('N', "nodelist", "NODELIST"),
+    ('O', "cpusload", "CPU_LOAD"),
     ('P', "partition", "PARTITION"),
-    ('R', "partition_name", "PARTITION"),
-    ('T', "long_state", "STATE"),
-    ('a', "up", "AVAIL"),
+    ('R', "partitionname", "PARTITION"),
+    ('T', "statelong", "STATE"),
+    ('a', "available", "AVAIL"),
+    ('b', "features_act", "ACTIVE_FEATURES"),
     ('c', "cpus", "CPUS"),
+    ('e', "freemem", "FREE_MEM"),
     ('f', "features", "AVAIL_FEATURES"),
-    ('l', "infinite", "TIMELIMIT"),
+    ('l', "time", "TIMELIMIT"),
     ('m', "memory", "MEMORY"),
-    ('n', "hostname", "HOSTNAMES"),
-    ('t', "state", "STATE"),
+    ('n', "nodehost", "HOSTNAMES"),
+    ('t', "statecompact", "STATE"),
+    ('u', "user", "USER"),
 ];
+/// The fields that only `--Format` has, with their headers.
+const WITHOUT_LETTER: [(&str, &str); 2] = [("allocmem", "ALLOCMEM"), ("gresused", "GRES_USED")];
+
+impl SinfoCommand {
+    fn pieces(&self, nodes: &[NodeRecord]) -> Result<Vec<FormatPiece>, Failure> {
+        if let Some(fields) = &self.fields {
+            return named_pieces(fields);
+        }
+        if let Some(format) = &self.format {
+            return of_letters(format, INFO_LETTERS);
+        }
+
+        let widths = nodes.iter().map(|node| node.full_name().len() + 1);
+        let name_width = widths.fold(9, usize::max);
+        let default = match (self.node, self.summarize, self.long) {
+            (true, _, false) => &format!("%{name_width}N %.6D %.9P %6t"),
+            (true, _, true) => &format!("%{name_width}N %.6D %.9P %.11T %4c %.6m %f"),
+            (false, true, _) => "%9P %.5a %.10l %.16F %N",
+            (false, false, true) if self.list_reasons => "%20E %12u %19H %6t %N",
+            (false, false, false) if self.list_reasons => "%20E %9u %19H %N",
+            (false, false, true) => "%9P %.5a %.10l %.6D %.11T %N",
+            (false, false, false) => "%9P %.5a %.10l %.6D %.6t %N",
+        };
+        of_letters(default, INFO_LETTERS)
+    }
+}
+
+/// Parses the value of `--Format`.
+fn named_pieces(fields: &str) -> Result<Vec<FormatPiece>, Failure> {
+    let mut pieces = of_long_names(fields, &[]);
+    for piece in &mut pieces {
+        let FormatPiece::Column(column) = piece else {
+            continue;
+        };
+
+        let (field, header) = INFO_LETTERS
+            .iter()
+            .map(|(_, field, header)| (*field, *header))
+            .chain(WITHOUT_LETTER)
+            .find(|(field, _)| field.eq_ignore_ascii_case(&column.field))
+            .ok_or_else(|| invalid_field(&column.field))?;
+        column.field = field.into();
+        column.header = header.into();
+    }
+    Ok(pieces)
+}
 
 pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let command = parsed::<SinfoCommand>(words)?;
@@ -100,25 +159,13 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         });
         node.role == Role::Worker
             && has_name
+            && (!command.list_reasons || reason(node).is_some())
             && states
                 .as_ref()
                 .is_none_or(|states| states.contains(&state_of(node)))
     });
 
-    let name_width = nodes
-        .iter()
-        .map(|node| node.full_name().len() + 1)
-        .max()
-        .unwrap_or(0)
-        .max(9);
-    let default = match (command.node, command.summarize, command.long) {
-        (true, _, false) => format!("%{name_width}N %.6D %.9P %6t"),
-        (true, _, true) => format!("%{name_width}N %.6D %.9P %.11T %4c %.6m %f"),
-        (false, true, _) => "%9P %.5a %.10l %.16F %N".into(),
-        (false, false, true) => "%9P %.5a %.10l %.6D %.11T %N".into(),
-        (false, false, false) => "%9P %.5a %.10l %.6D %.6t %N".into(),
-    };
-    let pieces = of_letters(&command.format.unwrap_or(default), INFO_LETTERS)?;
+    let pieces = command.pieces(&nodes)?;
     if !command.noheader {
         print(&line(&pieces, |column| column.header.clone()));
     }
@@ -175,6 +222,15 @@ fn state_of(node: &NodeRecord) -> (&'static str, &'static str) {
     }
 }
 
+/// Why a node takes no jobs.
+fn reason(node: &NodeRecord) -> Option<String> {
+    match node.state {
+        NodeState::Lost => Some("Not responding".into()),
+        NodeState::Draining => Some("drained".into()),
+        _ => Some(printable(node.health.failure.as_ref()?.as_bytes())),
+    }
+}
+
 /// The value of a field for the nodes of a row.
 fn field(nodes: &[&NodeRecord], partition: &str, field: &str) -> String {
     // Allocated, idle, and other.
@@ -205,27 +261,33 @@ fn field(nodes: &[&NodeRecord], partition: &str, field: &str) -> String {
     };
 
     let first = nodes[0];
+    let held = &first.health.held;
+    // An idle worker reports no load.
+    let load = first
+        .health
+        .load
+        .or((state_of(first).0 == "idle").then(RunLoad::default));
     match field {
-        "nodes_ai" => format!("{}/{}", counts[0], counts[1]),
-        "nodes_aiot" => with_total(counts),
-        "cpus_aiot" => with_total(cpus),
+        "nodeai" => format!("{}/{}", counts[0], counts[1]),
+        "nodeaiot" => with_total(counts),
+        "cpusstate" => with_total(cpus),
         "nodes" => nodes.len().to_string(),
-        "nodelist" | "hostname" => nodes
+        "nodelist" | "nodehost" => nodes
             .iter()
             .map(|node| node.full_name())
             .collect::<Vec<_>>()
             .join(","),
         "partition" if partition == PARTITION => format!("{PARTITION}*"),
-        "partition" | "partition_name" => partition.into(),
-        "state" => state_of(first).0.into(),
-        "long_state" => state_of(first).1.into(),
+        "partition" | "partitionname" => partition.into(),
+        "statecompact" => state_of(first).0.into(),
+        "statelong" => state_of(first).1.into(),
         "cpus" => (first.cpus_milli / 1_000).to_string(),
         "memory" => (first.memory >> 20).to_string(),
         "gres" => listed(gres(
             u64::from(first.offer.gpus) * WHOLE,
             &first.offer.pools,
         )),
-        "features" => listed(
+        "features" | "features_act" => listed(
             first
                 .offer
                 .labels
@@ -233,6 +295,32 @@ fn field(nodes: &[&NodeRecord], partition: &str, field: &str) -> String {
                 .map(|(key, value)| format!("{key}={value}"))
                 .collect(),
         ),
-        word => word.into(),
+        "gresused" => listed(gres_used(first)),
+        "allocmem" => (held.memory >> 20).to_string(),
+        "freemem" => load.map_or("N/A".into(), |load| {
+            (first.memory.saturating_sub(load.memory) >> 20).to_string()
+        }),
+        "cpusload" => load.map_or("N/A".into(), |load| {
+            format!("{:.2}", load.cpus_milli as f64 / 1_000.0)
+        }),
+        "reason" => reason(first).unwrap_or("none".into()),
+        "timestamp" | "user" => "Unknown".into(),
+        "available" => "up".into(),
+        "time" => "infinite".into(),
+        "defaulttime" => "n/a".into(),
+        _ => unreachable!("the format was checked, but has {field}"),
     }
+}
+
+/// What running jobs hold of each generic resource of a node.
+fn gres_used(node: &NodeRecord) -> Vec<String> {
+    let held = &node.health.held;
+    let mut used = Vec::new();
+    if node.offer.gpus > 0 {
+        used.push(format!("gpu:{}", thousandths_text(held.gpus_milli)));
+    }
+    for name in node.offer.pools.keys() {
+        used.push(format!("{name}:{}", held.named.get(name).unwrap_or(&0)));
+    }
+    used
 }

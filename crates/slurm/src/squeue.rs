@@ -135,14 +135,16 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         None if command.start => vec![PENDING],
         None => LIVE.to_vec(),
     };
-    let ids = command.choice.ids(&[])?;
+    let mut ids = command.choice.ids(&[])?;
     let pieces = command.pieces()?;
     check_fields(&pieces)?;
 
     let mut connection = context.connect()?;
     let now = connection.clock().wall();
     let wants_ended = states.iter().any(|state| !LIVE.contains(state));
-    let mut jobs = command.choice.jobs(&mut connection, &ids, wants_ended)?;
+    let mut jobs = command
+        .choice
+        .jobs(&mut connection, &mut ids, wants_ended)?;
     if let [id] = &ids[..]
         && jobs.is_empty()
         && !command.choice.is_narrow()

@@ -10,7 +10,7 @@ use terminal::context::CommandResult;
 use wire::SignalTarget;
 
 use crate::options::{is_given, note_hints, parse, text};
-use crate::request::{DefaultStreams, project, request, tasks};
+use crate::request::{DefaultStreams, project, request, resolve_dependencies, tasks};
 use crate::{Context, TaskInput, own_path, step, task};
 
 /// Options that only `sbatch` has.
@@ -125,6 +125,9 @@ fn submit_step(
     };
     if text(matches, "account").is_some() {
         request.project = project(&mut context.connect()?, matches)?;
+    }
+    if !request.after.is_empty() {
+        resolve_dependencies(&mut context.connect()?, &mut request)?;
     }
     (context.run_job)(&context.zg, request, input)
 }

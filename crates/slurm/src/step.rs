@@ -14,9 +14,10 @@ use client::report::Failure;
 use terminal::context::CommandResult;
 use wire::ErrorCode;
 use wire::resources::WHOLE;
+use wire::variables::POOL_VARIABLES;
 
 use crate::allocation::{JobAllocation, StepHold};
-use crate::environment::{exports_all, named_exports};
+use crate::environment::{exports_all, is_default_pool_size, named_exports};
 use crate::options::{check_nodes, count, is_given, text};
 use crate::request::{appends, memory, tasks};
 use crate::task::{self, StepTask, Supervision, TaskInput};
@@ -80,6 +81,8 @@ pub fn variables(step: u64, tasks: u32) -> impl Iterator<Item = (&'static str, S
 struct StepNeed {
     tasks: u32,
     cpus: u32,
+    /// The CPUs that each task should use, at least 1.
+    threads: u32,
     gpus: u32,
     gpus_per_task: Option<u32>,
 }
@@ -123,11 +126,10 @@ impl StepNeed {
 
         let is_exact =
             own_cpus.is_some() || matches.get_flag("exact") || is_given(matches, "exclusive");
-        let exact = own_cpus
-            .or(number("SLURM_CPUS_PER_TASK"))
-            .unwrap_or(1)
-            .saturating_mul(tasks)
-            .min(job.cpus);
+        let per_task = own_cpus.or(number("SLURM_CPUS_PER_TASK"));
+        let exact = per_task.unwrap_or(1).saturating_mul(tasks).min(job.cpus);
+        let cpus = if is_exact { exact } else { job.cpus };
+        let threads = (cpus / tasks).min(per_task.unwrap_or(cpus)).max(1);
 
         let own_gpus = place::request(matches, tasks)?
             .gpus
@@ -149,7 +151,8 @@ impl StepNeed {
 
         Ok(Self {
             tasks,
-            cpus: if is_exact { exact } else { job.cpus },
+            cpus,
+            threads,
             gpus,
             gpus_per_task,
         })
@@ -297,6 +300,11 @@ impl StepLaunch<'_> {
                 .envs(std::env::vars_os().filter(|(name, _)| is_kept(&name.to_string_lossy())));
         }
 
+        for name in POOL_VARIABLES {
+            if !exports_all(export) || is_default_pool_size(name) {
+                command.env(name, self.need.threads.to_string());
+            }
+        }
         command
             .envs(named_exports(export))
             .envs(variables(self.hold.number, self.need.tasks));

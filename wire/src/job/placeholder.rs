@@ -8,13 +8,13 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use super::{FILE_COLUMN, LINE_COLUMN, TableRow};
+use super::{FILE_COLUMN, JobSpec, LINE_COLUMN, TableRow};
 
 /// A path contains a `%` that does not start a known placeholder.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "unknown placeholder '{name}' in '{value}' (known: %{{JOB}}, %{{CHUNK}}, %{{ATTEMPT}}, %{{RESTARTS}}, %{{NODE}}, \
-     %{{CPUS}}, %{{GPUS}}, numbers with leading zeros such as %{{CHUNK:4}}, and %% for a percent sign)"
+     %{{CHUNK_ID}}, %{{CPUS}}, %{{GPUS}}, numbers with leading zeros such as %{{CHUNK:4}}, and %% for a percent sign)"
 )]
 pub struct PlaceholderError {
     pub name: String,
@@ -31,6 +31,8 @@ pub struct PlaceholderValues<'a> {
     pub job: u64,
     /// Number of the chunk in the job's array.
     pub chunk: u64,
+    /// Index of the chunk.
+    pub index: u32,
     pub attempt: u32,
     /// Name of the worker.
     pub node: &'a str,
@@ -289,6 +291,7 @@ impl PlaceholderValues<'_> {
         let number = match name {
             "JOB" => self.job,
             "CHUNK" => self.chunk,
+            "CHUNK_ID" => chunk_id(self.job, self.index),
             "ATTEMPT" => self.attempt.into(),
             "RESTARTS" => self.attempt.saturating_sub(1).into(),
             "CPUS" => self.cpus.into(),
@@ -300,6 +303,26 @@ impl PlaceholderValues<'_> {
             _ => return None,
         };
         Some(format!("{number:0width$}"))
+    }
+}
+
+/// The value of `%{CHUNK_ID}` for the chunk with this index. The masters reserve the numbers that
+/// follow the job's own, so that no other job or chunk has them.
+pub fn chunk_id(job: u64, index: u32) -> u64 {
+    job.saturating_add(1 + u64::from(index))
+}
+
+impl JobSpec {
+    /// True if a variable or a path has `%{CHUNK_ID}`.
+    pub fn has_chunk_ids(&self) -> bool {
+        let host = &self.host;
+        let paths = [&host.cwd, &host.stdin, &host.stdout, &host.stderr];
+        let variables = self.command.chunk_environment.values();
+        let mut patterns = variables.chain(paths.into_iter().flatten());
+
+        let first = PlaceholderValues::default();
+        let second = PlaceholderValues { index: 1, ..first };
+        patterns.any(|pattern| expand(pattern, &first) != expand(pattern, &second))
     }
 }
 

@@ -178,6 +178,19 @@ pub struct RunLoad {
     /// Bytes, without cached files.
     #[bilrost(2)]
     pub memory: u64,
+    /// `None` for a sum of several runs, and from a worker of 0.1.
+    #[bilrost(3)]
+    pub totals: Option<RunTotals>,
+}
+
+/// What a run has used since it was first measured.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct RunTotals {
+    #[bilrost(1)]
+    pub cpu_us: u64,
+    /// The highest `RunLoad::memory`.
+    #[bilrost(2)]
+    pub memory_peak: u64,
 }
 
 impl RunLoad {
@@ -185,6 +198,7 @@ impl RunLoad {
         Self {
             cpus_milli: self.cpus_milli.saturating_add(other.cpus_milli),
             memory: self.memory.saturating_add(other.memory),
+            totals: None,
         }
     }
 }
@@ -491,6 +505,9 @@ pub struct JobRecord {
     /// A budget that has less left than one chunk can use within its time limit.
     #[bilrost(37)]
     pub short_budget: Option<BudgetRecord>,
+    /// True if the numbers after its own are those of its chunks; see `job::chunk_id`.
+    #[bilrost(38)]
+    pub has_chunk_ids: bool,
 }
 
 /// A dependency of a job. It is displayed as `--after` takes it.
@@ -553,6 +570,7 @@ impl JobRecord {
             tags: crate::job::Tags::new(),
             wrong_chunk: None,
             ran_on_own_workers: false,
+            has_chunk_ids: false,
             open_questions: 0,
         }
     }

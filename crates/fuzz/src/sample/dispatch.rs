@@ -92,6 +92,7 @@ pub(super) fn worker_statuses() -> Vec<Vec<u8>> {
         let load = Some(RunLoad {
             cpus_milli: 900,
             memory: 1 << 20,
+            totals: None,
         });
         let running = encode_running(
             items,

@@ -156,6 +156,7 @@ export async function showResult(main, job, number, signal, onChange = () => {})
     // The worker fills in its name without its owner.
     const node = chunk.node && !attempt ? nameOf(chunk.node).replace(/^[^/]*\//, '') : null;
     const placeholders = { JOB: job.number, CHUNK: chunk.chunk, ATTEMPT: number, RESTARTS: number - 1, NODE: node };
+    placeholders.CHUNK_ID = job.number + 1 + numbersOf(job).index(chunk.chunk);
     const name = path && code(filledPath(path, placeholders, row));
     const what = stream === 'stdout' ? 'Standard output' : 'Standard error';
     render(fileNote, path && p({ class: 'reason' }, `${what} goes to the file `, name, node && ` on ${node}`));

@@ -12,7 +12,7 @@ use wire::record::{Awaited, JobRecord};
 use wire::{DependencyKind, JobId, WallTime, bytes_text};
 
 use super::{Row, RowPart, tag};
-use crate::format::{Column, FormatPiece, columns, converted, line};
+use crate::format::{Column, FormatPiece, columns, converted, invalid_field, line};
 use crate::id::of_element;
 use crate::state::{PENDING, STATES};
 use crate::{CLUSTER, place, user_name};
@@ -47,7 +47,7 @@ impl Style {
 }
 
 /// Formats a duration as `[D-]HH:MM:SS`. `squeue` leaves out leading zeros.
-fn duration(seconds: u64, style: Style) -> String {
+pub fn duration(seconds: u64, style: Style) -> String {
     let days = seconds / 86_400;
     let hours = seconds / 3_600 % 24;
     let minutes = seconds / 60 % 60;
@@ -137,6 +137,7 @@ impl Row {
         let values = PlaceholderValues {
             job,
             chunk,
+            index: self.job.array.index(chunk).unwrap_or(0),
             node: &self.node,
             ..PlaceholderValues::default()
         };
@@ -201,7 +202,7 @@ impl Row {
 
     fn raw_id(&self) -> String {
         match self.part {
-            RowPart::Element(element) => of_element(self.job.number, element).to_string(),
+            RowPart::Element(element) => of_element(&self.job, element).to_string(),
             RowPart::Whole | RowPart::Waiting(_) => self.job.number.to_string(),
         }
     }
@@ -442,11 +443,7 @@ impl Row {
 
 pub fn check_fields(pieces: &[FormatPiece]) -> Result<(), Failure> {
     match columns(pieces).find(|column| !Row::has_field(&column.field)) {
-        Some(column) => Err(Failure::usage(format!(
-            "Invalid field requested: \"{}\"",
-            column.field
-        ))
-        .hint("See the manual's chapter on Slurm")),
+        Some(column) => Err(invalid_field(&column.field)),
         None => Ok(()),
     }
 }

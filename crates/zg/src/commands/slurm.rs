@@ -11,7 +11,7 @@ use wire::ErrorCode;
 
 /// Install Slurm-compatible commands, such as sbatch and squeue
 ///
-/// The others are scancel, sacct, sinfo, srun, scontrol and sacctmgr.
+/// The others are scancel, sacct, sstat, sinfo, srun, scontrol and sacctmgr.
 /// Creates links to zg in a directory and prints its path. To use them: PATH=$(zg slurm):$PATH
 #[derive(Args)]
 pub struct SlurmCommand {

@@ -194,6 +194,7 @@ impl Core {
             tags: job.settings.tags.clone(),
             wrong_chunk: job.wrong_chunk.filter(|_| !job.is_hidden),
             ran_on_own_workers: job.ran_on_own_workers(),
+            has_chunk_ids: job.settings.has_chunk_ids,
             open_questions: job.questions.open.len() as u32,
         }
     }

@@ -75,6 +75,10 @@ impl State {
             if let Err(refused) = self.check_submit(submit, owner, &earlier) {
                 return refused;
             }
+            // The jobs of a graph have consecutive numbers.
+            if submit.spec.has_chunk_ids() {
+                return RequestOutcome::refused("%{CHUNK_ID} cannot be used in a graph");
+            }
             earlier.insert(submit.job, submit);
         }
 

@@ -44,6 +44,8 @@ pub struct JobSettings {
     pub has_host_options: bool,
     /// See `JobSpec::is_leased`.
     pub is_leased: bool,
+    /// See `JobSpec::has_chunk_ids`.
+    pub has_chunk_ids: bool,
     /// See `JobSpec::needs_own_workers`.
     pub needs_own_workers: Option<&'static str>,
     pub after: Vec<Dependency>,
@@ -118,6 +120,7 @@ impl JobSettings {
             },
             has_host_options: spec.has_host_options(),
             is_leased: spec.is_leased(additions),
+            has_chunk_ids: spec.has_chunk_ids(),
             needs_own_workers: spec.needs_own_workers(),
             after: spec.start.after.clone(),
             redundancy: spec.redundancy,

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::event::LogEvent;
-use wire::job::{Dependency, JobAdditions};
+use wire::job::{Dependency, JobAdditions, JobSpec};
+use wire::limit::CHUNK_IDS_MAX;
 use wire::{AccountId, DependencyKind, JobId, bytes_text};
 
 use super::super::entry::Submit;
@@ -113,6 +114,7 @@ impl State {
         }
         self.check_redundancy(&submit.spec, owner)?;
         self.check_earlier_jobs(&submit.spec, owner)?;
+        check_chunk_ids(&submit.spec)?;
 
         if let Some(name) = submit
             .spec
@@ -190,6 +192,10 @@ impl State {
         self.last_job_number += 1;
         let number = self.last_job_number;
         let mut job = AcceptedJob::new(submit, number, owner, self.index, self.stamp);
+        if job.settings.has_chunk_ids {
+            self.last_job_number += u64::from(job.settings.chunk_count);
+        }
+
         job.control.time_limit_ms = self.time_limit_for(submit, owner);
         if let Ok(Some(payer)) = self.payer(&submit.spec) {
             job.payer = Some(payer.account());
@@ -276,4 +282,14 @@ impl State {
         );
         Some(RequestOutcome::ExistsDifferent { detail })
     }
+}
+
+fn check_chunk_ids(spec: &JobSpec) -> Changed<()> {
+    let is_unfit = spec.array.count() > CHUNK_IDS_MAX || spec.redundancy.is_some();
+    if is_unfit && spec.has_chunk_ids() {
+        return Err(RequestOutcome::refused(format!(
+            "%{{CHUNK_ID}} needs a job of at most {CHUNK_IDS_MAX} chunks, without --redundancy"
+        )));
+    }
+    Ok(())
 }

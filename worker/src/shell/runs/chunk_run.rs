@@ -239,6 +239,7 @@ impl ChunkRun {
         let placeholders = PlaceholderValues {
             job,
             chunk,
+            index: self.chunk,
             attempt,
             node: &self.node,
             cpus: self.cpus_milli.div_ceil(1000),

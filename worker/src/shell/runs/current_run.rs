@@ -6,6 +6,7 @@ use std::sync::Arc;
 use image::Port;
 use sandbox::relocation::Relocation;
 use sandbox::{Credentials, UsedPlaceholder, ViewAreas};
+use wire::record::RunTotals;
 
 use super::chunk_run::ChunkRun;
 use super::images::UnpackedImage;
@@ -39,6 +40,8 @@ pub(crate) struct CurrentRun {
     pub(crate) overfull: Option<String>,
     /// True once its program has started: from then on the spool files contain its output.
     pub(crate) has_started: bool,
+    /// `None` until it is first measured.
+    pub(crate) totals: Option<RunTotals>,
     /// Which mount has its inputs; see `Mount::current`.
     pub(crate) mount: Option<u64>,
     pub(crate) isolation: Isolation,
@@ -75,6 +78,7 @@ impl CurrentRun {
             is_staging: false,
             overfull: None,
             has_started: false,
+            totals: None,
             mount: None,
             isolation,
             bytes_being_copied: 0,

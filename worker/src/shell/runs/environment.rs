@@ -9,6 +9,7 @@ use sandbox::{CLUSTER_USER_HOME, SLOT, c_string};
 use wire::NodeId;
 use wire::job::{LINE_COLUMN, MountKind, column_variable};
 use wire::resources::thousandths_text;
+use wire::variables::POOL_VARIABLES;
 use wire::view::JobView;
 
 use super::chunk_run::{ChunkRun, working_directory};
@@ -27,16 +28,6 @@ const RESTARTS: &[u8] = b"%{RESTARTS}";
 
 /// Variables with the name of the user.
 const USER_VARIABLES: [&[u8]; 2] = [b"USER", b"LOGNAME"];
-
-/// Variables from which OpenMP, the numerical libraries, Python, joblib and R take the size of
-/// their pools.
-const POOL_VARIABLES: [&str; 5] = [
-    "OMP_NUM_THREADS",
-    "PYTHON_CPU_COUNT",
-    "LOKY_MAX_CPU_COUNT",
-    "MC_CORES",
-    "R_PARALLELLY_AVAILABLECORES_FALLBACK",
-];
 
 /// The part of the environment that all programs on this worker share.
 #[derive(Debug)]

@@ -323,7 +323,7 @@ impl SlotPool {
     pub(crate) fn measure(&mut self, now: Instant) -> BTreeMap<u64, RunLoad> {
         let mut loads = BTreeMap::new();
         for slot in self.slots.values_mut() {
-            let is_here = |current: &&CurrentRun| {
+            let is_here = |current: &&mut CurrentRun| {
                 !current
                     .image
                     .as_ref()
@@ -331,10 +331,10 @@ impl SlotPool {
             };
             let current = slot
                 .current
-                .as_ref()
+                .as_mut()
                 .filter(|current| current.has_started)
                 .filter(is_here);
-            let group = current.and(slot.group.as_ref());
+            let group = current.as_ref().and(slot.group.as_ref());
             let read = group.and_then(Group::cpu_time_used).map(|used| (used, now));
             let before = std::mem::replace(&mut slot.cpu_time_read, read);
             let Some((current, memory)) = current.zip(group.and_then(Group::memory_used)) else {
@@ -345,11 +345,22 @@ impl SlotPool {
                 (used.saturating_sub(used_before) * 1000)
                     .checked_div(now.since(at).as_micros() as u64)
             });
+
+            // At the first measurement, `before` may belong to the previous run.
+            if let (Some(totals), Some((used, _)), Some((used_before, _))) =
+                (&mut current.totals, read, before)
+            {
+                totals.cpu_us += used.saturating_sub(used_before);
+            }
+            let totals = current.totals.get_or_insert_default();
+            totals.memory_peak = totals.memory_peak.max(memory);
+
             loads.insert(
                 current.run.id,
                 RunLoad {
                     cpus_milli: cpus_milli.unwrap_or(0),
                     memory,
+                    totals: current.totals,
                 },
             );
         }
