@@ -51,7 +51,7 @@ pub struct Credit {
     pub streaks: BTreeMap<AccountId, FailureStreak>,
 }
 
-/// With so many failures in a row, a worker is *failing* for an account.
+/// With so many failures in a row, a worker is *failing* for an account, or for one job.
 pub const FAILING_STREAK: usize = 5;
 /// Number of the latest failures that a streak lists.
 pub const STREAK_LENGTH_MAX: usize = 12;
@@ -77,6 +77,19 @@ pub struct StreakFailure {
     pub number: u64,
     #[bilrost(2)]
     pub job: JobId,
+    /// True if it counts only for its own job, because another job has succeeded here since.
+    #[bilrost(3)]
+    pub is_excused: bool,
+}
+
+/// True if a worker with these failures is failing for all jobs of their account.
+pub fn fails_account(failures: &[StreakFailure]) -> bool {
+    failures.iter().filter(|it| !it.is_excused).count() >= FAILING_STREAK
+}
+
+/// True if a worker with these failures is failing for this job.
+pub fn fails_job(failures: &[StreakFailure], job: JobId) -> bool {
+    fails_account(failures) || failures.iter().filter(|it| it.job == job).count() >= FAILING_STREAK
 }
 
 /// A running chunk of a preemptible job.

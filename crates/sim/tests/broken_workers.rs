@@ -185,3 +185,46 @@ fn failures_slow_only_their_account_until_a_chunk_succeeds_or_runs_for_a_minute(
         assert_eq!(running(&cluster, job), SLOTS as usize);
     }
 }
+
+#[test]
+fn a_broken_worker_does_not_hide_behind_a_blamed_job() {
+    let mut cluster = breaking_at(Instant(0));
+    let mut plan = array(100, 1.0, 4.0);
+    // The first rows are bad, and show it at once.
+    plan.behaviour.duration_min_us = 10_000;
+    plan.behaviour.short_chunks = 20;
+    plan.behaviour.fail_per_mille = 1_000;
+    cluster.submit(plan);
+
+    cluster.run(3 * SECOND);
+    let count = failed_runs(&cluster);
+    assert!(count <= 20 + 2 * HANDFUL, "{count} failures");
+}
+
+#[test]
+fn a_broken_worker_does_not_hide_among_workers_that_have_all_failed() {
+    let mut cluster = breaking_at(Instant(0));
+    for _ in 0..20 {
+        let job = cluster.submit(failing(array(1, 1.0, 0.01)));
+        cluster.until_ended(job);
+    }
+
+    let job = cluster.submit(array(100, 1.0, 4.0));
+    cluster.until_ended(job);
+    let count = failed(&cluster, job, 100);
+    assert!(count <= 2 * HANDFUL, "{count} failures");
+}
+
+#[test]
+fn the_successes_of_another_job_do_not_clear_the_failures_of_an_array() {
+    let mut cluster = cluster_of(2, SLOTS);
+    cluster.submit(array(1, SLOTS.into(), 1_000.0));
+    let mut other = array(2_000, 1.0, 0.15);
+    other.spec.array.running_max = Some(1);
+    let other = cluster.submit(other);
+
+    cluster.submit(failing(array(100, 1.0, 0.4)));
+    cluster.run(20 * SECOND);
+    assert!(failed_runs(&cluster) <= SLOTS as usize + HANDFUL);
+    assert!(runs(&cluster, other).count() > 40);
+}

@@ -74,13 +74,17 @@ impl LoadBalancer {
             .take_while(|rank| **rank < place.account)
             .filter(|rank| rank.account != account);
 
-        let failing = self.health.failing.iter().filter(|(_, of)| *of == account);
-        let paused = failing.take(LOOKS_MAX).filter_map(|(node, _)| {
-            let worker = self.workers.get(node).filter(|it| self.may_run(it, view))?;
+        let suspects = self.suspects_of(account);
+        let failing = self.health.failing_of(account);
+        let paused = failing.take(LOOKS_MAX).filter_map(|node| {
+            let worker = self
+                .workers
+                .get(&node)
+                .filter(|it| self.may_run(it, view))?;
             Some(PausedWorker {
                 name: worker.full_name(),
                 failures: self.slowing(worker, view)?.failures.len() as u32,
-                is_suspect: self.is_suspect(worker, account),
+                is_suspect: suspects.iter().any(|it| it.node == node),
             })
         });
         let refusing = view
@@ -175,6 +179,16 @@ impl LoadBalancer {
             .filter(|worker| demand.fits(worker.facts(self.now)))
             .collect();
         if fitting.is_empty() {
+            let mut unfit = self
+                .workers
+                .values()
+                .filter(|it| it.is_unfit && it.peer.is_some());
+            if let Some(worker) = unfit.find(|it| self.may_run(it, view)) {
+                let name = worker.full_name();
+                let why = format!("{name} could run it, but is unhealthy or has a full disk");
+                return Obstacle::NoWorker { why };
+            }
+
             let why = demand.refusal(usable().map(|worker| worker.facts(self.now)));
             let none = || {
                 format!(

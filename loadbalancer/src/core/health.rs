@@ -8,11 +8,14 @@
 //! A job that has succeeded nowhere is *blamed* once it has failed on three workers, or on all that
 //! fit it, and runs on no other. Its failures then count against no worker.
 //!
+//! A broken worker must not hide behind these two exceptions. So it is slowed all the same if it
+//! keeps failing while chunks of the job run on elsewhere.
+//!
 //! Workers report their failures with the credit that these free. The log would show them too late.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::credit::StreakFailure;
+use wire::credit::{FAILING_STREAK, StreakFailure};
 use wire::{AccountId, Instant, JobId, NodeId};
 
 use super::LoadBalancer;
@@ -27,10 +30,18 @@ const FAILING_LOOKS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub struct Health {
-    /// It has all pairs that are failing, and may have some that no longer are.
-    pub failing: BTreeSet<(NodeId, AccountId)>,
+    /// The windows that are long enough to slow a job. Some may be gone.
+    pub failing: BTreeSet<(AccountId, NodeId)>,
     /// When and where a chunk of each account has last finished.
     pub last_success: BTreeMap<AccountId, (Instant, NodeId)>,
+}
+
+impl Health {
+    /// The workers in `failing` for one account.
+    pub fn failing_of(&self, account: AccountId) -> impl Iterator<Item = NodeId> {
+        let pairs = self.failing.range((account, NodeId::NIL)..);
+        pairs.map_while(move |(of, node)| (*of == account).then_some(*node))
+    }
 }
 
 impl LoadBalancer {
@@ -46,28 +57,27 @@ impl LoadBalancer {
 
         for (account, streak) in streaks {
             let window = self.worker(node).windows.entry(account).or_default();
-            window.failures.retain(|it| streak.failures.contains(it));
+            window.follow(&streak.failures);
             for failure in streak.failures {
                 self.on_failure(node, account, failure);
             }
 
-            let Some(window) = self.workers[&node].failing_for(account) else {
-                self.health.failing.remove(&(node, account));
+            let window = &self.workers[&node].windows[&account];
+            if window.failures.len() < FAILING_STREAK {
+                self.health.failing.remove(&(account, node));
                 continue;
-            };
+            }
+
+            self.health.failing.insert((account, node));
             let until = window.paused_until(self.config.timings.pause_max);
             if self.now < until {
                 self.indexes.pause_ends.insert((until, node));
-            }
-            if self.health.failing.insert((node, account)) {
-                // It may have been the last worker that was not failing.
-                self.indexes.order.freshen_account(account);
             }
         }
     }
 
     /// Counts a failure, unless it was reported before.
-    fn on_failure(&mut self, node: NodeId, account: AccountId, failure: StreakFailure) {
+    fn on_failure(&mut self, node: NodeId, account: AccountId, mut failure: StreakFailure) {
         let worker = self
             .workers
             .get_mut(&node)
@@ -83,7 +93,7 @@ impl LoadBalancer {
 
         if let Some(view) = view {
             match &mut view.verdict {
-                Verdict::Blamed => return,
+                Verdict::Blamed => failure.is_excused = true,
                 Verdict::Succeeded => {}
                 Verdict::Open {
                     failed_on,
@@ -98,6 +108,11 @@ impl LoadBalancer {
         }
         window.push(failure, self.now);
         self.consider_blame(failure.job);
+
+        // Other workers may have been slowed because this one looked better.
+        if self.health.failing_of(account).next().is_some() {
+            self.indexes.order.freshen_account(account);
+        }
     }
 
     fn consider_blame(&mut self, job: JobId) {
@@ -122,10 +137,11 @@ impl LoadBalancer {
         for node in failed_on {
             let worker = self.workers.get_mut(node);
             if let Some(window) = worker.and_then(|it| it.windows.get_mut(&view.owner.account)) {
-                window.failures.retain(|failure| failure.job != job);
+                for failure in &mut window.failures {
+                    failure.is_excused |= failure.job == job;
+                }
             }
         }
-        self.indexes.order.freshen_account(view.owner.account);
         self.log.jobs.get_mut(&job).expect("found above").verdict = Verdict::Blamed;
     }
 
@@ -136,15 +152,21 @@ impl LoadBalancer {
         view: &JobView,
     ) -> Option<&'a FailureWindow> {
         let account = view.owner.account;
-        let window = worker.failing_for(account)?;
-        if matches!(view.verdict, Verdict::Blamed) {
-            return None;
-        }
+        let window = worker
+            .windows
+            .get(&account)
+            .filter(|it| it.fails(view.id))?;
+        let is_blamed = matches!(view.verdict, Verdict::Blamed);
 
-        let mut others = self.workers_for(view).take(FAILING_LOOKS_MAX);
-        others
-            .any(|other| other.failing_for(account).is_none())
-            .then_some(window)
+        for other in self.workers_for(view).take(FAILING_LOOKS_MAX) {
+            let of_other = other.windows.get(&account);
+            let is_promising = !is_blamed && of_other.is_none_or(|it| !it.fails(view.id));
+            let runs_on = other.load.holding(view.id) > 0 && window.outpaces(of_other);
+            if is_promising || runs_on {
+                return Some(window);
+            }
+        }
+        None
     }
 
     /// Number of the job's chunks that the health of this worker allows now.
@@ -158,10 +180,14 @@ impl LoadBalancer {
             .credit
             .as_ref()
             .and_then(|it| it.streaks.get(&account));
-        let is_trying = streak.is_some_and(|streak| streak.is_trying)
-            || worker
-                .unanswered_ranges()
-                .any(|sent| sent.need.account == account);
+        let is_trying = if window.is_failing() {
+            streak.is_some_and(|streak| streak.is_trying)
+                || worker
+                    .unanswered_ranges()
+                    .any(|sent| sent.need.account == account)
+        } else {
+            worker.load.holding(view.id) > 0
+        };
         let is_paused = self.now < window.paused_until(self.config.timings.pause_max);
         // A chunk that has failed here is left to the workers on which the job runs.
         let is_left = view.holding > 0 && view.untried_range(worker.node).is_none();
@@ -169,19 +195,29 @@ impl LoadBalancer {
         u64::from(!is_trying && !is_paused && !is_left)
     }
 
-    /// True if the worker is failing for the account, and more than that speaks against it: the
-    /// account's chunks have succeeded elsewhere since, or a probe has failed. Only the first counts
-    /// for a sold worker, which loses its admission by it.
-    pub(super) fn is_suspect(&self, worker: &WorkerView, account: AccountId) -> bool {
-        let Some(window) = worker.failing_for(account) else {
-            return false;
-        };
+    /// The workers that are failing for the account, if they are at most half of all, and more speaks
+    /// against them: the account's chunks have succeeded elsewhere since, or a probe has failed. Only
+    /// the first counts for a sold worker, which loses its admission by it.
+    pub(super) fn suspects_of(&self, account: AccountId) -> Vec<&WorkerView> {
+        let mut failing: Vec<&WorkerView> = self
+            .health
+            .failing_of(account)
+            .filter_map(|node| self.workers.get(&node))
+            .filter(|worker| worker.failing_for(account).is_some())
+            .collect();
+
+        if failing.len() * 2 > self.connected.len() {
+            return Vec::new();
+        }
 
         let success = self.health.last_success.get(&account);
-        let succeeds_elsewhere = success.is_some_and(|(at, node)| {
-            let other = self.workers.get(node);
-            window.first_at < *at && other.is_none_or(|it| it.failing_for(account).is_none())
+        let success = success.filter(|(_, node)| failing.iter().all(|it| it.node != *node));
+
+        failing.retain(|worker| {
+            let window = &worker.windows[&account];
+            success.is_some_and(|(at, _)| window.first_at < *at)
+                || window.buyer.is_none() && window.failed_probes > 0
         });
-        succeeds_elsewhere || window.buyer.is_none() && window.failed_probes > 0
+        failing
     }
 }

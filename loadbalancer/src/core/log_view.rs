@@ -115,6 +115,7 @@ pub struct JobRefusal {
 /// The data that dispatch needs about a job that has not ended.
 #[derive(Debug)]
 pub struct JobView {
+    pub id: JobId,
     pub number: u64,
     pub owner: JobOwner,
     /// The `submit_job` message. Its body is forwarded to workers.
@@ -210,6 +211,7 @@ impl JobView {
         });
 
         let view = JobView {
+            id: fixed.job_uuid,
             number,
             owner: owner.of_job(spec.has_host_options()),
             body_start: frame.len() - body.len(),

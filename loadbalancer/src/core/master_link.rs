@@ -74,25 +74,27 @@ impl LoadBalancer {
     /// Sends a heartbeat to every master, since any of them may lead next and should know this boot
     /// by then.
     pub(super) fn send_heartbeat(&mut self) {
-        self.health.failing.retain(|(node, account)| {
+        self.health.failing.retain(|(account, node)| {
             let worker = self.workers.get(node);
-            worker.is_some_and(|it| it.failing_for(*account).is_some())
+            worker.is_some_and(|it| it.windows.contains_key(account))
         });
 
         let mut suspects: Vec<NodeId> = Vec::new();
         let mut suspicions = Suspicions::default();
-        for &(worker, account) in &self.health.failing {
-            let view = &self.workers[&worker];
-            if !self.is_suspect(view, account) {
-                continue;
-            }
-
-            if let Some(buyer) = view.windows[&account].buyer {
-                suspicions.all.push(Suspicion { worker, buyer });
-            } else if view.kind.account.is_none_or(|only| only == account) {
-                suspects.push(worker);
+        let mut accounts: Vec<_> = self.health.failing.iter().map(|(of, _)| *of).collect();
+        accounts.dedup();
+        for account in accounts {
+            for view in self.suspects_of(account) {
+                let worker = view.node;
+                if let Some(buyer) = view.windows[&account].buyer {
+                    suspicions.all.push(Suspicion { worker, buyer });
+                } else if view.kind.account.is_none_or(|only| only == account) {
+                    suspects.push(worker);
+                }
             }
         }
+
+        suspects.sort_unstable();
         suspects.dedup();
         suspects.truncate(SUSPECTS_MAX);
         suspicions.all.truncate(SUSPECTS_MAX);

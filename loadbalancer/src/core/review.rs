@@ -48,7 +48,7 @@ impl LoadBalancer {
 
     /// Looks again at the jobs whose rules depend on other workers than the one that they go to.
     pub(super) fn review_jobs(&mut self) {
-        for (_, account) in &self.health.failing {
+        for (account, _) in &self.health.failing {
             self.indexes.order.freshen_account(*account);
         }
 

@@ -548,7 +548,7 @@ impl LoadBalancer {
     /// The best worker that has room for the job's next chunk. `known` is one that has room.
     pub(super) fn best_worker(&self, job: JobId, known: Option<NodeId>) -> Option<NodeId> {
         let view = &self.log.jobs[&job];
-        let preference = |node: NodeId| self.preference(job, view, node);
+        let preference = |node: NodeId| self.preference(view, node);
         let kinds = self.indexes.rooms.serving(view.owner.account);
         let kinds =
             kinds.filter(|(kind, _)| self.count_by_quotas(view, kind, view.time_limit()) > 0);
@@ -585,7 +585,7 @@ impl LoadBalancer {
     }
 
     /// `None` if the worker has no room for the job's next chunk.
-    fn preference(&self, job: JobId, view: &JobView, node: NodeId) -> Option<Preference> {
+    fn preference(&self, view: &JobView, node: NodeId) -> Option<Preference> {
         let vacancy = self.vacancy(node)?;
         if self.count_for(&vacancy, view) == 0 {
             return None;
@@ -595,8 +595,8 @@ impl LoadBalancer {
         let window = worker.windows.get(&view.owner.account);
         let mut failures = window.into_iter().flat_map(|window| &window.failures);
         let drawbacks = Drawbacks {
-            has_failed: view.has_next_failed_on(node) || failures.any(|it| it.job == job),
-            is_failing: window.is_some_and(|window| window.is_failing()),
+            has_failed: view.has_next_failed_on(node) || failures.any(|it| it.job == view.id),
+            is_failing: window.is_some_and(|window| window.fails(view.id)),
             preempts: (vacancy.count_idle(view) == 0)
                 .then(|| Reverse(worker.youngest_preemptible().unwrap_or(self.now))),
             wastes_gpus: view.shape.requirements.gpus_milli == 0

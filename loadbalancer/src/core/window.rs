@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use wire::credit::{FAILING_STREAK, StreakFailure};
+use wire::credit::{StreakFailure, fails_account, fails_job};
 use wire::job::JobPayment;
-use wire::{Duration, Instant, NodeId};
+use wire::{Duration, Instant, JobId, NodeId};
 
 /// The first pause, and the factor by which it grows with each probe.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_FACTOR: u32 = 4;
+/// Number of failures that a worker may have while a chunk of the job runs on elsewhere.
+const LEAD_MAX: usize = 8;
 
-/// The failures in a row of one account on one worker, without those of blamed jobs.
+/// The failures in a row of one account on one worker. Those of blamed jobs are excused.
 #[derive(Clone, Debug, Default)]
 pub struct FailureWindow {
     pub failures: Vec<StreakFailure>,
@@ -19,6 +21,8 @@ pub struct FailureWindow {
     /// The arrival of the first and of the last report.
     pub first_at: Instant,
     pub last_at: Instant,
+    /// The arrivals of the last `LEAD_MAX` reports.
+    arrivals: Vec<Instant>,
     /// See `JobView::buyer_on`.
     pub buyer: Option<JobPayment>,
     /// Number of chunks that were sent one at a time, and have failed.
@@ -29,14 +33,32 @@ pub struct FailureWindow {
 
 impl FailureWindow {
     pub fn is_failing(&self) -> bool {
-        self.failures.len() >= FAILING_STREAK
+        fails_account(&self.failures)
+    }
+
+    pub fn fails(&self, job: JobId) -> bool {
+        fails_job(&self.failures, job)
+    }
+
+    /// True if this worker has failed many times since the last failure on another.
+    pub fn outpaces(&self, other: Option<&Self>) -> bool {
+        self.arrivals.len() == LEAD_MAX && other.is_none_or(|it| it.last_at < self.arrivals[0])
+    }
+
+    /// Drops and excuses failures as the worker has.
+    pub fn follow(&mut self, reported: &[StreakFailure]) {
+        self.failures.retain_mut(|own| {
+            let same = reported.iter().find(|it| it.number == own.number);
+            own.is_excused |= same.is_some_and(|it| it.is_excused);
+            same.is_some()
+        });
     }
 
     pub fn push(&mut self, failure: StreakFailure, now: Instant) {
-        if self.failures.is_empty() {
+        if self.failures.iter().all(|it| it.is_excused) {
             self.first_at = now;
         }
-        if !self.is_failing() {
+        if !self.fails(failure.job) {
             self.failed_probes = 0;
             self.is_probed = false;
         }
@@ -44,6 +66,11 @@ impl FailureWindow {
         self.failed_probes += u32::from(std::mem::take(&mut self.is_probed));
         self.failures.push(failure);
         self.last_at = now;
+
+        if self.arrivals.len() == LEAD_MAX {
+            self.arrivals.remove(0);
+        }
+        self.arrivals.push(now);
     }
 
     /// The time of the next probe.

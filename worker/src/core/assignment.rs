@@ -336,7 +336,7 @@ impl Worker {
         let count = missing.len() as u32;
         let more = match behind {
             None => count,
-            Some(_) if self.streaks.is_failing(job.need.account) => 0,
+            Some(_) if self.streaks.is_failing(job.need.account, id) => 0,
             Some(behind) => behind.saturating_sub(job.holding).min(count),
         };
         job.holding = job.holding.saturating_add(more);

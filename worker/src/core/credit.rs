@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use wire::credit::{
-    CREDIT_CHUNKS_MAX, Credit, CreditReport, FAILING_STREAK, JobCredit, PREFETCH_TIME,
-    PreemptibleRun,
+    CREDIT_CHUNKS_MAX, Credit, CreditReport, JobCredit, PREFETCH_TIME, PreemptibleRun,
+    fails_account,
 };
 use wire::{Duration, Instant, JobId, Record};
 
@@ -89,7 +89,7 @@ impl Worker {
                 .get(&id)
                 .is_none_or(|long| long * 2 <= job.running)
                 && !job.need.is_preemptible
-                && !self.streaks.is_failing(job.need.account);
+                && !self.streaks.is_failing(job.need.account, id);
             let counted = jobs.remove(&id).unwrap_or_default();
             credit.jobs.push(JobCredit {
                 job: id,
@@ -171,7 +171,7 @@ impl Worker {
                 .extend(std::iter::repeat_n(ends_at, holding as usize).flatten());
             of_job.prefetched += prefetched;
 
-            if prefetched > 0 && self.streaks.is_failing(job.need.account) {
+            if prefetched > 0 && self.streaks.is_failing(job.need.account, queued.job) {
                 // They will not start here, so they are overdue at once.
                 of_job.queued_at = Some(Instant(0));
             } else if prefetched > 0 || !can_start {
@@ -270,7 +270,7 @@ fn is_news(before: &Credit, after: &Credit) -> bool {
     };
 
     let mut streaks = before.streaks.values().chain(after.streaks.values());
-    let is_failing = streaks.any(|streak| streak.failures.len() >= FAILING_STREAK);
+    let is_failing = streaks.any(|streak| fails_account(&streak.failures));
 
     is_failing && before.streaks != after.streaks
         || before.room != after.room

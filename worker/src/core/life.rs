@@ -598,8 +598,9 @@ impl Worker {
         let known = self.jobs.at_mut(job).expect("a job with chunks is known");
         known.running -= 1;
         if known.seed_peer.is_none() && !known.shape.is_checkup() {
-            self.streaks.on_ended(known.need.account, &ended_run, now);
-            if self.streaks.is_failing(known.need.account) {
+            self.streaks
+                .on_ended(known.need.account, &ended_run, &self.slots, now);
+            if self.streaks.is_failing(known.need.account, job) {
                 // No prefetched chunk takes over its resources.
                 known.holding -= 1;
             }

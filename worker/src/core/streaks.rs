@@ -1,16 +1,20 @@
 //! Counts the runs of each account that have failed in a row. Load balancers judge these streaks.
 //!
-//! A run ends a streak if it succeeds, or has run for a minute. Once the worker is failing for the
-//! account, that run must have started after the first failed one: older runs show only that the
-//! worker used to work.
+//! A run ends a streak if it succeeds, or has run for a minute. The failures of other jobs then
+//! still count for these jobs, because the worker may lack only what they need.
+//!
+//! A run that started before the first failed one shows only that the worker used to work. It ends
+//! only a short streak, and only if a run that started between the failed ones has outlived them.
 
 use std::collections::BTreeMap;
 
-use wire::credit::{FAILING_STREAK, FailureStreak, STREAK_LENGTH_MAX, STREAKS_MAX, StreakFailure};
-use wire::{AccountId, Cause, Duration, Instant};
+use wire::credit::{
+    FailureStreak, STREAK_LENGTH_MAX, STREAKS_MAX, StreakFailure, fails_account, fails_job,
+};
+use wire::{AccountId, Cause, Duration, Instant, JobId};
 
 use super::Worker;
-use super::slots::SlotRun;
+use super::slots::{SlotRun, Slots};
 
 /// A run of this age counts as a success.
 pub(super) const PROVEN_AGE: Duration = Duration::from_secs(60);
@@ -31,17 +35,25 @@ struct Streak {
     failures: Vec<StreakFailure>,
     /// The number of the run that failed first.
     first_run: u64,
+    /// True if a run that started between the first and the last failed one has outlived them.
+    has_gap: bool,
     last_at: Instant,
 }
 
 impl Streaks {
-    pub(super) fn is_failing(&self, account: AccountId) -> bool {
+    pub(super) fn is_failing(&self, account: AccountId, job: JobId) -> bool {
         let streak = self.by_account.get(&account);
-        streak.is_some_and(|streak| streak.failures.len() >= FAILING_STREAK)
+        streak.is_some_and(|streak| fails_job(&streak.failures, job))
     }
 
     /// Records the outcome of a run. One that was stopped or reused shows nothing.
-    pub(super) fn on_ended(&mut self, account: AccountId, run: &SlotRun, now: Instant) {
+    pub(super) fn on_ended(
+        &mut self,
+        account: AccountId,
+        run: &SlotRun,
+        slots: &Slots,
+        now: Instant,
+    ) {
         let Some(result) = run.result.filter(|result| !result.is_reused()) else {
             return;
         };
@@ -60,20 +72,37 @@ impl Streaks {
         if result.cause == Cause::None {
             self.on_success(account, run);
         } else if !is_cut_short && !has_used_its_time {
-            self.on_failure(account, run, now);
+            self.on_failure(account, run, slots, now);
         }
     }
 
     fn on_success(&mut self, account: AccountId, run: &SlotRun) {
-        if !self.is_failing(account) || self.by_account[&account].first_run < run.run {
+        let Some(streak) = self.by_account.get_mut(&account) else {
+            return;
+        };
+        let is_doubtful = streak.has_gap && !fails_account(&streak.failures);
+        if run.run < streak.first_run && !is_doubtful {
+            return;
+        }
+
+        streak.failures.retain(|failure| failure.job != run.job);
+        for failure in &mut streak.failures {
+            failure.is_excused = true;
+        }
+        if streak.failures.is_empty() {
             self.by_account.remove(&account);
         }
     }
 
-    fn on_failure(&mut self, account: AccountId, run: &SlotRun, now: Instant) {
-        let streak = self.by_account.entry(account).or_insert(Streak {
-            first_run: run.run,
-            ..Streak::default()
+    fn on_failure(&mut self, account: AccountId, run: &SlotRun, slots: &Slots, now: Instant) {
+        let streak = self.by_account.entry(account).or_default();
+        if streak.failures.iter().all(|failure| failure.is_excused) {
+            streak.first_run = run.run;
+        }
+        streak.has_gap = slots.runs().any(|(_, other)| {
+            (streak.first_run..run.run).contains(&other.run)
+                && !other.is_ending()
+                && slots.need_of(other.run).account == account
         });
 
         self.last_number += 1;
@@ -81,6 +110,7 @@ impl Streaks {
         streak.failures.push(StreakFailure {
             number: self.last_number,
             job: run.job,
+            is_excused: false,
         });
         if streak.failures.len() > STREAK_LENGTH_MAX {
             streak.failures.remove(0);

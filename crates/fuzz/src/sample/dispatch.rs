@@ -51,6 +51,7 @@ pub(super) fn with_credit(number: u64, holding: u32, rest: &[u8]) -> (Vec<u8>, u
         has_succeeded: false,
     };
     let failures = (1..=5).map(|number| StreakFailure {
+        is_excused: false,
         number,
         job: JOBS[0],
     });
