@@ -370,3 +370,22 @@ def test_calls_run_without_a_sandbox_after_a_warning(programs):
         person.write(READER)
 
         assert person.notes("python a.py", "without a sandbox", "zg doctor") == "x\n"
+
+
+def test_a_call_outlasts_many_preemptions(ann):
+    program = f"""{OURS}
+import time
+def work():
+    print("started", flush=True)
+    time.sleep(8)
+    return "done"
+print(Executor(1, preemptible=True, node="worker1").submit(work).result())
+"""
+    ann.write({"a.py": program})
+    caller = ann.start("preempted", "python -u a.py")
+
+    for starts in range(1, 5):
+        until("the call runs", lambda n=starts: ann.log("preempted").count("started") >= n)
+        ann.ok("zg run --no-input --node worker1 -- true")
+
+    assert caller.wait(120) == 0 and "done" in ann.log("preempted")

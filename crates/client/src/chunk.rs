@@ -221,6 +221,7 @@ mod tests {
             state: ChunkState::Canceled,
             attempt: 1,
             failures: 0,
+            stops: 0,
             node: None,
             started_at: None,
             finished_at: None,

@@ -418,7 +418,13 @@ impl Jobs {
                 self.remove(process, cause, &line);
             } else if record.attempt > attempt || is_late {
                 self.unwanted.push(chunk.range());
-                self.remove(process, "lost", "");
+                let is_preempted = record.stops > 0
+                    && self
+                        .connection
+                        .job_by_id(job.id)?
+                        .requirements
+                        .is_preemptible;
+                self.remove(process, if is_preempted { "preempted" } else { "lost" }, "");
             }
         }
         Ok(())

@@ -122,6 +122,7 @@ pub fn a_finished_chunk(chunk: u32, result: ChunkResult) -> wire::record::ChunkR
         state,
         attempt: 1,
         failures: 0,
+        stops: 0,
         node,
         started_at: None,
         finished_at: None,

@@ -472,7 +472,7 @@ class Dispatcher:
             raise CallError(f"job {chunk} was canceled")
 
         crash = process and process.crash
-        if (process is None or not process.is_ready) and cause not in ("left", "lost"):
+        if (process is None or not process.is_ready) and cause not in ("left", "lost", "preempted"):
             self._failed_starts += 1
             if cause != "input_missing" or self._failed_starts >= _LOSSES_MAX:
                 why = "a process took too much memory" if cause == "oom" else line
@@ -498,7 +498,7 @@ class Dispatcher:
         }.get(cause) or (crash[1] if crash else "lost its worker")
         error = CallError(f"the process of this call {why}. {hint}")
 
-        if not calls or cause == "left" or is_stopped:
+        if not calls or cause in ("left", "preempted") or is_stopped:
             self._queue_again(calls)
         elif (
             crash and crash[0] and cause in ("failed", "oom") or cause == "oom" and len(calls) == 1

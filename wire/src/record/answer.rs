@@ -680,6 +680,9 @@ pub struct ChunkRecord {
     /// What a running chunk uses; `None` = it is not measured.
     #[bilrost(9)]
     pub load: Option<RunLoad>,
+    /// Chunks that have not ended: number of attempts that were requeued, preempted or interrupted.
+    #[bilrost(10)]
+    pub stops: u32,
 }
 
 /// The masters' record of a file.

@@ -541,6 +541,7 @@ mod tests {
             state,
             attempt: 1,
             failures: 0,
+            stops: 0,
             node,
             started_at,
             finished_at,
