@@ -45,6 +45,20 @@ def test_a_preempted_chunk_goes_on_from_its_files(cluster):
     bob.ok(f"zg logs {job}", "resumed\n")
 
 
+def test_half_a_copy_does_not_replace_a_checkpoint(cluster):
+    ann = cluster.login("ann")
+    attempts = """case $ZG_ATTEMPT in
+        1) echo the first and longest > state;;
+        2) echo the second > state;;
+        3) head -c 6 $ZG_PREVIOUS_DIR/state > state;;
+        4) exec cat $ZG_PREVIOUS_DIR/state;;
+    esac
+    kill $$"""
+    ann.write({"work.sh": attempts})
+
+    ann.ok("zg run --retries 3 -- sh work.sh", "the second\n")
+
+
 def test_a_backfilled_chunk_cannot_delay_the_job_whose_room_it_uses(cluster):
     ann, bob = cluster.login("ann"), cluster.login("bob")
     endless = submit(bob, "-- sleep 1000")
