@@ -70,7 +70,7 @@ struct Checker {
     command: String,
     /// Disconnects when the worker stops.
     stop: Receiver<()>,
-    /// The shell of a check that has timed out, until it is reaped.
+    /// The shell of the last check. After a timeout, it may still be there.
     killed: Option<Child>,
 }
 
@@ -122,9 +122,9 @@ impl Checker {
             let status = child.try_wait()?;
             read_tail(&output, &mut tail);
             match status {
-                Some(status) if status.success() => return Ok(Some(Ok(()))),
+                Some(status) if status.success() => break Some(Ok(())),
                 Some(status) => {
-                    return Ok(Some(Err(last_line(&tail).unwrap_or(status.to_string()))));
+                    break Some(Err(last_line(&tail).unwrap_or(status.to_string())));
                 }
                 None => {}
             }

@@ -172,8 +172,8 @@ impl Core {
             return Ok(());
         };
         let detail = format!(
-            "the limit 'cpus' of {owner} is {}, but a chunk counts as {}, by the part of a worker \
-             that it holds: ask for less (--mem, --exclusive), or ask an operator (zg user limit)",
+            "the limit 'cpus' of {owner} is {}, but a chunk counts as {}: use less --mem or no \
+             --exclusive, or ask an operator",
             LimitKind::Cpus.text(limit),
             LimitKind::Cpus.text(least)
         );
