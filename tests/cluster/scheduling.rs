@@ -501,15 +501,16 @@ fn a_worker_that_fails_several_jobs_is_suspect() {
         "[ $ZG_NODE_ID != {} ] && sleep 0.3",
         dev.node("worker2")["id"].as_str().expect("an id")
     );
-    for _ in 0..2 {
-        let job = dev.submit(&["--array", "1-20", "--", "sh", "-c", &script]);
-        assert!(
-            dev.wait(&job)["chunks"]["finished"].as_u64() >= Some(10),
-            "{}",
-            dev.job(&job)
-        );
-        until_explained(&dev, &job, "worker2");
-    }
+    let array = ["--array", "1-20", "--", "sh", "-c", &script];
+
+    let first = dev.submit(&array);
+    assert!(dev.wait(&first)["chunks"]["finished"].as_u64() >= Some(10));
+    until_explained(&dev, &first, "worker2");
+
+    // The next job loses only the chunks that probe the worker.
+    let second = dev.submit(&array);
+    assert!(dev.wait(&second)["chunks"]["finished"].as_u64() >= Some(17));
+
     dev.wait_until("it is suspect", || {
         dev.zg(&["node", "list"]).text().contains("suspect")
     });
