@@ -45,18 +45,31 @@ def test_a_preempted_chunk_goes_on_from_its_files(cluster):
     bob.ok(f"zg logs {job}", "resumed\n")
 
 
-def test_half_a_copy_does_not_replace_a_checkpoint(cluster):
+@pytest.mark.parametrize("copied", [0, 6])
+def test_half_a_copy_does_not_replace_a_checkpoint(cluster, copied):
     ann = cluster.login("ann")
-    attempts = """case $ZG_ATTEMPT in
+    attempts = f"""echo $ZG_ATTEMPT | tee log > log$ZG_ATTEMPT
+    case $ZG_ATTEMPT in
         1) echo the first and longest > state;;
         2) echo the second > state;;
-        3) head -c 6 $ZG_PREVIOUS_DIR/state > state;;
-        4) exec cat $ZG_PREVIOUS_DIR/state;;
+        3) head -c {copied} $ZG_PREVIOUS_DIR/state > state;;
+        4) exec cat $ZG_PREVIOUS_DIR/state $ZG_PREVIOUS_DIR/log;;
     esac
     kill $$"""
     ann.write({"work.sh": attempts})
 
-    ann.ok("zg run --retries 3 -- sh work.sh", "the second\n")
+    ann.notes("zg run --retries 3 -- sh work.sh", "its 'state' is only the beginning")
+    ann.ok("zg logs last", "the second\n2\n")
+
+
+def test_the_newest_of_many_checkpoints_is_passed_on(cluster):
+    ann = cluster.login("ann")
+    attempts = """test $ZG_ATTEMPT = 105 && exec cat $ZG_PREVIOUS_DIR/state
+    echo $ZG_ATTEMPT > state
+    exit 1"""
+    ann.write({"work.sh": attempts})
+
+    ann.ok("zg run --retries 104 --retry-wait 0s -- sh work.sh", "104\n")
 
 
 def test_a_backfilled_chunk_cannot_delay_the_job_whose_room_it_uses(cluster):

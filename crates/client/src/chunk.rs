@@ -14,8 +14,8 @@ use wire::{ChunkRange, ChunkState, JobId};
 
 use crate::{ClientError, Connection};
 
-/// Maximum number of a chunk's attempts that `attempt_of` searches.
-const ATTEMPTS_MAX: u32 = 1_000;
+/// Number of attempts in one query of `attempts_of`.
+const ATTEMPTS_PER_QUERY: u32 = 1_000;
 
 impl Connection {
     /// Returns at most `limit` chunks of a job, in order and without gaps, starting at index
@@ -57,17 +57,29 @@ impl Connection {
         first: u32,
         limit: u32,
     ) -> Result<Vec<ChunkRecord>, ClientError> {
-        Ok(self.remains_page(job, first, limit)?.items)
+        Ok(self.remains_page(job, first, None, limit)?.items)
+    }
+
+    /// Returns a page that has all remains of the chunk `first`, and perhaps some of later chunks.
+    fn remains_beyond(&mut self, job: JobId, first: u32) -> Result<Page<ChunkRecord>, ClientError> {
+        let mut page = self.remains_page(job, first, None, ATTEMPTS_PER_QUERY)?;
+        while page.next.is_some() && page.items.last().is_some_and(|run| run.chunk == first) {
+            let more = self.remains_page(job, first, page.next, ATTEMPTS_PER_QUERY)?;
+            page.items.extend(more.items);
+            page.next = more.next;
+        }
+        Ok(page)
     }
 
     fn remains_page(
         &mut self,
         job: JobId,
         first: u32,
+        start: Option<u64>,
         limit: u32,
     ) -> Result<Page<ChunkRecord>, ClientError> {
         let page = Paging {
-            start: None,
+            start,
             limit: Some(limit),
         };
         self.ask(&ListRemains {
@@ -111,7 +123,7 @@ impl Connection {
             }
 
             if u64::from(chunk.chunk) >= known_end {
-                let page = self.remains_page(job, chunk.chunk, ATTEMPTS_MAX)?;
+                let page = self.remains_beyond(job, chunk.chunk)?;
                 // The next page may have further runs of the last chunk.
                 let last = page.items.last().filter(|_| page.next.is_some());
                 known_end = last.map_or(u64::MAX, |last| last.chunk.into());

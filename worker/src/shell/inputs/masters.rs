@@ -19,8 +19,8 @@ use wire::{DecodeError, ErrorCode, FileId, JobId};
 use crate::core::Refusal;
 use crate::supply::InputError;
 
-/// Maximum number of earlier attempts of a chunk whose files are used.
-const ATTEMPTS_MAX: u32 = 100;
+/// Number of attempts in one query. Those of later chunks fill the page, so it is small.
+const ATTEMPTS_PER_QUERY: u32 = 100;
 /// Number of files in one query: 512 KiB.
 const FILES_PER_QUERY: usize = 32_768;
 
@@ -185,22 +185,31 @@ impl MasterQueries {
         chunk: u32,
         attempt: u32,
     ) -> Result<Vec<Bundle>, QueryError> {
-        let page = Paging {
-            start: None,
-            limit: Some(ATTEMPTS_MAX),
-        };
-        let mut records = self
-            .ask(ListRemains {
+        let mut bundles = Vec::new();
+        let mut start = None;
+        loop {
+            let page = self.ask(ListRemains {
                 job,
                 first_chunk: chunk,
-                page,
-            })?
-            .items;
-        records.retain(|record| record.chunk == chunk && record.attempt < attempt);
-        let bundles = records
-            .into_iter()
-            .filter_map(|record| record.result?.bundle);
-        Ok(bundles.filter(Bundle::has_outputs).collect())
+                page: Paging {
+                    start,
+                    limit: Some(ATTEMPTS_PER_QUERY),
+                },
+            })?;
+
+            for record in page.items {
+                if record.chunk != chunk || attempt <= record.attempt {
+                    return Ok(bundles);
+                }
+                let bundle = record.result.and_then(|result| result.bundle);
+                bundles.extend(bundle.filter(Bundle::has_outputs));
+            }
+
+            if page.next <= start {
+                return Ok(bundles);
+            }
+            start = page.next;
+        }
     }
 }
 

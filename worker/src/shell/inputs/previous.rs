@@ -3,8 +3,9 @@
 //! Their names come from other workers, so they are written beneath a directory handle, and no link
 //! is followed.
 //!
-//! An attempt may be stopped while it copies its checkpoint back. So one that has left only
-//! beginnings of the files that it was given is skipped: the next starts where that one did.
+//! An attempt may be stopped while it copies its checkpoint back. So one that has left only the
+//! beginning of any file that it was given is skipped as a whole. That is safe even if the program
+//! has shortened the file on purpose: the next attempt starts as after the loss of a worker.
 
 use std::collections::BTreeMap;
 use std::fs::{self, FileTimes, Permissions};
@@ -21,25 +22,28 @@ use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::user::give;
 use crate::supply::InputError;
 
-/// A file with more bytes of holes is not compared, because holes cost its program nothing.
+/// A shortened file with more bytes of holes counts as cut off without a comparison, because holes
+/// cost its program nothing.
 const COMPARED_HOLES_MAX: u64 = 1 << 30;
 
 impl Stager {
-    /// Writes the files of earlier attempts. Returns false if there are none.
-    pub(crate) fn provide_previous(&self, run: &ChunkRun) -> Result<bool, InputError> {
+    /// Writes the files of earlier attempts, if there are any.
+    pub(crate) fn provide_previous(&self, run: &mut ChunkRun) -> Result<(), InputError> {
         let Some(masters) = self.context.masters.as_ref().filter(|_| run.attempt > 1) else {
-            return Ok(false);
+            return Ok(());
         };
         let bundles = masters.previous(run.job.id, run.chunk, run.attempt)?;
         if bundles.is_empty() {
-            return Ok(false);
+            return Ok(());
         }
 
         let attempts = outputs_of_each(&bundles, OutputScope::Inside, &self.reader())?;
         let mut given = BTreeMap::new();
         let mut useful = Vec::new();
+        let mut cut_off = None;
         for outputs in &attempts {
-            if !self.is_unfinished_copy(outputs, &given)? {
+            cut_off = self.find_cut_off(outputs, &given)?;
+            if cut_off.is_none() {
                 given.extend(outputs.iter().map(|output| (&output.0[..], output)));
                 useful.push(outputs);
             }
@@ -53,44 +57,40 @@ impl Stager {
             self.write_outputs(outputs, &root)?;
         }
         give(&path, self.owner(&run.job))?;
-        Ok(true)
+
+        run.has_previous = true;
+        run.previous_note = cut_off.map(|name| {
+            format!(
+                "the files of the last attempt were not used, because its '{}' is only the \
+                 beginning of an earlier one. If that is intended, put $ZG_ATTEMPT into its name",
+                bytes_text(name)
+            )
+        });
+        Ok(())
     }
 
-    /// True if each of these files is the beginning of one in `given`, and one is shorter.
-    fn is_unfinished_copy(
+    /// The name of an output that is only the beginning of the file with its name in `given`.
+    fn find_cut_off<'a>(
         &self,
-        outputs: &[Placed],
+        outputs: &'a [Placed],
         given: &BTreeMap<&[u8], &Placed>,
-    ) -> Result<bool, InputError> {
-        let mut pairs = Vec::new();
-        let mut is_cut_off = false;
+    ) -> Result<Option<&'a [u8]>, InputError> {
         for output @ (name, entry, _) in outputs {
             let Some(original @ (_, whole, _)) = given.get(&name[..]).copied() else {
-                return Ok(false);
+                continue;
             };
+            if entry.kind != EntryKind::File || whole.length <= entry.length {
+                continue;
+            }
+
             if COMPARED_HOLES_MAX < entry.length.saturating_sub(entry.stored_length())
-                || entry.kind != whole.kind
-                || entry.target != whole.target
-                || whole.length < entry.length
+                || self.hash_of_beginning(output, entry.length)?
+                    == self.hash_of_beginning(original, entry.length)?
             {
-                return Ok(false);
-            }
-
-            is_cut_off |= entry.length < whole.length;
-            pairs.push((output, original, entry.length));
-        }
-        if !is_cut_off {
-            return Ok(false);
-        }
-
-        for (output, original, length) in pairs {
-            if self.hash_of_beginning(output, length)?
-                != self.hash_of_beginning(original, length)?
-            {
-                return Ok(false);
+                return Ok(Some(name));
             }
         }
-        Ok(true)
+        Ok(None)
     }
 
     /// The hash of the first `end` bytes of an output, with zeros for its holes.

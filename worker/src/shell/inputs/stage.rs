@@ -410,8 +410,8 @@ impl Stager {
         }
 
         self.job = run.job.id;
-        match self.provide_previous(&run) {
-            Ok(has_previous) => run.has_previous = has_previous,
+        match self.provide_previous(&mut run) {
+            Ok(()) => {}
             // Without its checkpoint, the program would start from the beginning.
             Err(error) if error.kind == Disturbance::Temporary => {
                 return Err(error.about("the files of earlier attempts"));

@@ -332,7 +332,8 @@ pub(crate) fn collect_streams(
         .not_started
         .clone()
         .or_else(|| current.overfull.clone())
-        .or_else(|| current.note.clone());
+        .or_else(|| current.note.clone())
+        .or_else(|| current.run.previous_note.clone());
     if current.not_started.is_some() {
         // The spool files still belong to the previous run.
         return outputs;

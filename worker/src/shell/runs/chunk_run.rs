@@ -45,6 +45,8 @@ pub(crate) struct ChunkRun {
     pub(crate) inputs: JobId,
     /// True if `Directory::previous` has files of earlier attempts.
     pub(crate) has_previous: bool,
+    /// Why these lack the files of the last attempt, for its standard error.
+    pub(crate) previous_note: Option<String>,
     /// `None` = the user of the worker.
     pub(crate) user: Option<UnixUser>,
     /// Name of this worker.
@@ -87,6 +89,7 @@ impl ChunkRun {
             memory,
             inputs,
             has_previous: false,
+            previous_note: None,
             user: None,
             node: "".into(),
             row: TableRow::default(),
