@@ -311,14 +311,18 @@ fn chunks_that_a_draining_worker_has_not_started_go_to_others() {
 }
 
 #[test]
-fn chunks_that_wait_on_a_worker_with_a_full_disk_go_to_others() {
-    let mut balancer = a_load_balancer();
-    let mut one = Worker::number(1);
-    balancer.join(&mut one);
-    balancer.submit(j(1), 1);
-    balancer.accept(&mut one, 1, 0, j(1), r(0, 1));
-    one.is_full = true;
-    assert_eq!(balancer.heartbeat(&one), ["w1: retract #2 j1 0+1"]);
+fn chunks_that_wait_on_a_full_or_unhealthy_worker_go_to_others() {
+    for is_full in [true, false] {
+        let mut balancer = a_load_balancer();
+        let mut one = Worker::number(1);
+        balancer.join(&mut one);
+        balancer.submit(j(1), 1);
+        balancer.accept(&mut one, 1, 0, j(1), r(0, 1));
+
+        one.is_full = is_full;
+        one.is_unhealthy = !is_full;
+        assert_eq!(balancer.heartbeat(&one), ["w1: retract #2 j1 0+1"]);
+    }
 }
 
 #[test]

@@ -51,6 +51,12 @@ fn a_worker_takes_nothing_while_its_health_command_fails() {
     assert_eq!(dev.job(&pinned)["state"], "waiting");
     assert_eq!(dev.job(&old)["state"], "running");
 
+    let explained = dev.zg(&["job", "explain", &pinned]).text();
+    assert!(
+        explained.contains("worker1 could run it, but is unhealthy"),
+        "{explained}"
+    );
+
     dev.write("health.sh", "true");
     dev.expect_finished(&pinned);
     dev.wait_until("it is healthy", || {
@@ -77,4 +83,21 @@ fn a_health_command_that_hangs_never_passes_and_is_killed() {
         explained.contains("health_command fails on all workers"),
         "{explained}"
     );
+}
+
+#[test]
+fn the_children_of_a_health_command_end_with_it() {
+    let dev = Dev::start(1);
+    let mark = Mark::new();
+    let done = dev.write("done", "");
+    let script = format!(
+        "test -s {0} && exit; {1} sleep 1000 & until test -s {0}; do sleep 0.1; done",
+        done.display(),
+        mark.variable()
+    );
+    check_with(&dev, &script);
+    mark.wait_for(1);
+
+    dev.write("done", "yes");
+    mark.expect_gone();
 }

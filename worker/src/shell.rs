@@ -128,7 +128,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     while !stop.requested() && !shell.core.is_over() && membership.is_ok() {
         if let Some(outcome) = health.as_ref().and_then(health::HealthCheck::change) {
             shell.step(Event::HealthChecked {
-                failure: outcome.err(),
+                failure: outcome.err().map(|failure| failure.to_string()),
             })?;
         }
         shell.turn()?;

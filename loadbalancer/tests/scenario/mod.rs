@@ -87,6 +87,7 @@ pub struct Worker {
     /// The account that it serves; `None` = all.
     pub account: Option<AccountId>,
     pub is_full: bool,
+    pub is_unhealthy: bool,
 }
 
 impl Worker {
@@ -105,6 +106,7 @@ impl Worker {
             lacks_containers: false,
             account: None,
             is_full: false,
+            is_unhealthy: false,
         }
     }
 
@@ -115,6 +117,7 @@ impl Worker {
             seen_sequence: self.seen,
             confirmed_index: self.confirmed_index,
             is_full: self.is_full,
+            is_unhealthy: self.is_unhealthy,
             ..WorkerStatus::DEFAULT
         }
     }

@@ -5,7 +5,7 @@
 
 use std::io::{self, PipeReader, Read};
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -21,8 +21,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Bytes of output that are read at each poll. A pipe holds no more.
 const READ_SIZE_MAX: u64 = 1 << 20;
 
-/// The error is the line that people see.
-type Outcome = Result<(), String>;
+type Outcome = Result<(), HealthFailure>;
+
+/// Why the worker counts as unhealthy.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub(super) enum HealthFailure {
+    #[error("its first run has not ended")]
+    Unchecked,
+    #[error("cannot run it: {0}")]
+    NotRun(io::ErrorKind),
+    #[error("{}", last_line.clone().unwrap_or(status.to_string()))]
+    Exited {
+        status: ExitStatus,
+        last_line: Option<String>,
+    },
+    #[error("timed out after {} s: {}", TIMEOUT.as_secs(), last_line.as_deref().unwrap_or("no output"))]
+    TimedOut { last_line: Option<String> },
+}
 
 /// The main loop's end of the thread. Dropping it kills a running command.
 pub(super) struct HealthCheck {
@@ -33,7 +48,7 @@ pub(super) struct HealthCheck {
 impl HealthCheck {
     pub(super) fn start(command: String, bell: Bell) -> io::Result<Self> {
         let (outcomes_tx, outcomes) = unbounded();
-        let _ = outcomes_tx.send(Err("its first run has not ended".into()));
+        let _ = outcomes_tx.send(Err(HealthFailure::Unchecked));
 
         let (stop_tx, stop) = unbounded();
         let checker = Checker {
@@ -80,7 +95,7 @@ impl Checker {
         loop {
             let outcome = self
                 .check()
-                .unwrap_or_else(|error| Some(Err(format!("cannot run it: {error}"))));
+                .unwrap_or_else(|error| Some(Err(HealthFailure::NotRun(error.kind()))));
             if let Some(outcome) = outcome.filter(|new| reported.as_ref() != Some(new)) {
                 match &outcome {
                     Ok(()) => tracing::info!("health_command passes"),
@@ -124,15 +139,15 @@ impl Checker {
             match status {
                 Some(status) if status.success() => break Some(Ok(())),
                 Some(status) => {
-                    break Some(Err(last_line(&tail).unwrap_or(status.to_string())));
+                    let last_line = last_line(&tail);
+                    break Some(Err(HealthFailure::Exited { status, last_line }));
                 }
                 None => {}
             }
 
             if deadline <= Clock.now() {
-                let mut line = format!("timed out after {} s", TIMEOUT.as_secs());
-                line.extend(last_line(&tail).map(|last| format!(": {last}")));
-                break Some(Err(line));
+                let last_line = last_line(&tail);
+                break Some(Err(HealthFailure::TimedOut { last_line }));
             }
             if self.stops_within(POLL_INTERVAL) {
                 break None;
