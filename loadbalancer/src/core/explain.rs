@@ -68,7 +68,7 @@ impl LoadBalancer {
 
         let order = &self.indexes.order;
         let account = view.owner.account;
-        let place = order.place_without_kept(account, rank_of(job, view));
+        let place = order.place_without_kept(account, rank_of(view));
         let ahead = order
             .line()
             .take_while(|rank| **rank < place.account)
@@ -98,7 +98,7 @@ impl LoadBalancer {
         let refused_by = refusing.filter_map(|worker| user_refusal(worker, view));
 
         let mut explanation = Explanation {
-            obstacle: self.obstacle(job, view),
+            obstacle: self.obstacle(view),
             accounts_ahead: ahead.count() as u64,
             jobs_ahead: order
                 .queues(account)
@@ -155,7 +155,7 @@ impl LoadBalancer {
             })
     }
 
-    fn obstacle(&self, job: JobId, view: &JobView) -> Obstacle {
+    fn obstacle(&self, view: &JobView) -> Obstacle {
         if view.unheld.is_empty() || view.is_on_hold() {
             return Obstacle::None;
         }
@@ -166,7 +166,7 @@ impl LoadBalancer {
             return Obstacle::TakeOver;
         }
 
-        let samples = self.sample_workers(job, view);
+        let samples = self.sample_workers(view);
         let usable = || {
             samples
                 .iter()
@@ -218,12 +218,12 @@ impl LoadBalancer {
             return Obstacle::NoWorker { why };
         }
 
-        self.exceeded_quota(job, view, &fitting)
+        self.exceeded_quota(view, &fitting)
             .unwrap_or_else(|| self.lack_of_room(view, &fitting))
     }
 
     /// The workers that are most likely to run the job next.
-    fn sample_workers(&self, job: JobId, view: &JobView) -> BTreeSet<NodeId> {
+    fn sample_workers(&self, view: &JobView) -> BTreeSet<NodeId> {
         if let Some(placed) = &view.shape.placement {
             return placed.clone();
         }
@@ -235,16 +235,11 @@ impl LoadBalancer {
         let kinds = self.indexes.rooms.serving(view.owner.account);
         kinds
             .flat_map(|(_, workers)| workers.most_promising(looks))
-            .chain(self.soonest_workers(job))
+            .chain(self.soonest_workers(view.id))
             .collect()
     }
 
-    fn exceeded_quota(
-        &self,
-        job: JobId,
-        view: &JobView,
-        fitting: &[&WorkerView],
-    ) -> Option<Obstacle> {
+    fn exceeded_quota(&self, view: &JobView, fitting: &[&WorkerView]) -> Option<Obstacle> {
         let limits = &self.indexes.order.limits;
         let kinds = fitting.iter().map(|worker| &*worker.kind);
         let cheapest = kinds.min_by_key(|kind| view.shape.billed_cpus_on(kind));
@@ -254,7 +249,7 @@ impl LoadBalancer {
             .find_map(|need| {
                 let kept = limits
                     .kept_from(&need.quota, &view.shape, view.time_limit(), self.now)
-                    .take_while(|kept| kept.job != job)
+                    .take_while(|kept| kept.job != view.id)
                     .fold(0_u64, |sum, kept| sum.saturating_add(kept.amount));
                 if need.each <= need.free().saturating_sub(kept) {
                     return None;

@@ -245,7 +245,7 @@ impl LoadBalancer {
         let listed = is_waiting.then(|| WaitingJob {
             account: view.owner.account,
             number: view.number,
-            rank: rank_of(job, view),
+            rank: rank_of(view),
             shape: view.shape.clone(),
             time_limit: view.time_limit(),
         });
@@ -327,8 +327,8 @@ impl LoadBalancer {
                 "job {job} holds other resources"
             );
             if is_current && !self.indexes.stale_jobs.contains(job) {
-                let rank = (view.allowance() > 0 && self.is_known_enough(view))
-                    .then(|| rank_of(*job, view));
+                let rank =
+                    (view.allowance() > 0 && self.is_known_enough(view)).then(|| rank_of(view));
                 assert_eq!(
                     view.listed.as_ref().map(|listed| listed.rank),
                     rank,
@@ -339,7 +339,7 @@ impl LoadBalancer {
     }
 }
 
-pub(super) fn rank_of(job: JobId, view: &JobView) -> JobRank {
+pub(super) fn rank_of(view: &JobView) -> JobRank {
     let tier = if view.is_service {
         Tier::Service
     } else if view.is_preemptible() {
@@ -362,6 +362,6 @@ pub(super) fn rank_of(job: JobId, view: &JobView) -> JobRank {
         } else {
             view.turn
         },
-        job,
+        job: view.id,
     }
 }
