@@ -98,3 +98,26 @@ def test_chunks_without_gpus_leave_the_gpus_usable(cluster):
     until_running(bob, job, 3)
     assert "keeps it for its free GPUs" in bob.ok(f"zg explain {job}")
     ann.ok("zg run --gpus 2 --cpus 2 -- true")
+
+
+def test_a_worker_sets_its_worth_and_what_its_gpus_keep(cluster):
+    node = cluster.add_machine("gpus")
+    node.root.write({node.bin / "nvidia-smi": NVIDIA_SMI})
+    worker = cluster.join(node, "--cpus 8 --mem 4G")
+    worker.terminate()
+    worker.wait()
+    for setting in ["worth = 0", "gpu_keeps_cpus = 3", "gpu_keeps_memory = 0.75"]:
+        node.root.ok(f"sed -i '1i {setting}' /var/lib/ziggurat/worker/settings.toml")
+    cluster.start_worker(node, "--cpus 8 --mem 4G")
+
+    ann, bob = cluster.login("ann"), cluster.login("bob")
+    until_running(ann, submit(ann, "--cpus 2 --node worker1 -- sleep 1000"), 1)
+
+    for options, count in [("--mem 100M", 2), ("--cpus 0.5 --mem 300M", 3)]:
+        job = submit(bob, f"--array 1-99 {options} -- sleep 1000")
+        until_running(bob, job, count)
+
+        explained = bob.ok(f"zg explain {job}")
+        assert "keeps it for its free GPUs" in explained
+        assert "has 0.0 % of the recent use" in explained
+        bob.ok(f"zg cancel {job}")

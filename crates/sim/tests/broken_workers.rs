@@ -228,3 +228,37 @@ fn the_successes_of_another_job_do_not_clear_the_failures_of_an_array() {
     assert!(failed_runs(&cluster) <= SLOTS as usize + HANDFUL);
     assert!(runs(&cluster, other).count() > 40);
 }
+
+#[test]
+fn the_room_that_gpus_keep_does_not_tie_jobs_to_a_broken_worker() {
+    for (jobs, chunks) in [(1, 60), (60, 1)] {
+        let broken = Hardware {
+            breaks_at: Some(Instant(0)),
+            ..Hardware::with_cpus(SLOTS)
+        };
+        let mut cluster = Scenario::calm(vec![broken, gpu_machine(SLOTS, SLOTS)]);
+        // Waiting jobs are released from the kept room only by the next review.
+        cluster.world.checker.waits.is_calm = false;
+
+        let jobs: Vec<_> = (0..jobs)
+            .map(|_| cluster.submit(array(chunks, 1.0, 0.5)))
+            .collect();
+        cluster.run(10 * SECOND);
+
+        assert!(jobs.iter().all(|job| !cluster.is_live(*job)));
+        let count = failed_runs(&cluster);
+        assert!(count <= SLOTS as usize + HANDFUL, "{count} failures");
+    }
+}
+
+#[test]
+fn a_broken_job_fails_at_full_speed_beside_the_room_that_gpus_keep() {
+    let mut cluster = Scenario::calm(vec![Hardware::with_cpus(SLOTS), gpu_machine(SLOTS, SLOTS)]);
+    let broken = cluster.submit(failing(array(200, 1.0, 0.1)));
+    cluster.run(7 * SECOND);
+    assert!(!cluster.is_live(broken));
+
+    let job = cluster.submit(array(20, 1.0, 100.0));
+    cluster.run(SECOND);
+    assert_eq!(running(&cluster, job), SLOTS as usize);
+}

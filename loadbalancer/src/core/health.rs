@@ -26,7 +26,7 @@ use super::worker_view::WorkerView;
 /// A job is blamed after failures on so many workers.
 const BLAMING_WORKERS: usize = 3;
 /// If so many workers that fit a job are all failing, no further one is looked at.
-const FAILING_LOOKS_MAX: usize = 64;
+pub(super) const FAILING_LOOKS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub struct Health {
@@ -44,6 +44,17 @@ impl Health {
     }
 }
 
+/// True if the worker keeps failing for the job, and the job is not blamed for that.
+pub(super) fn is_to_blame(worker: &WorkerView, view: &JobView) -> bool {
+    let window = worker.windows.get(&view.owner.account);
+    window.is_some_and(|it| it.fails(view.id)) && !matches!(view.verdict, Verdict::Blamed)
+}
+
+fn failing_accounts(worker: &WorkerView) -> Vec<AccountId> {
+    let failing = worker.windows.iter().filter(|(_, it)| it.is_failing());
+    failing.map(|(account, _)| *account).collect()
+}
+
 impl LoadBalancer {
     /// Brings the windows of a worker up to date with its credit.
     pub(super) fn read_streaks(&mut self, node: NodeId) {
@@ -51,6 +62,7 @@ impl LoadBalancer {
         let Some(streaks) = worker.credit.as_ref().map(|credit| credit.streaks.clone()) else {
             return;
         };
+        let failing_before = failing_accounts(worker);
         worker
             .windows
             .retain(|account, _| streaks.contains_key(account));
@@ -73,6 +85,10 @@ impl LoadBalancer {
             if self.now < until {
                 self.indexes.pause_ends.insert((until, node));
             }
+        }
+
+        if failing_accounts(&self.workers[&node]) != failing_before {
+            self.review_soon();
         }
     }
 
@@ -128,7 +144,7 @@ impl LoadBalancer {
         };
         let have_enough_tried = failed_on.len() >= BLAMING_WORKERS
             || self
-                .workers_for(view)
+                .workers_among(view, |_| true)
                 .all(|it| failed_on.contains(&it.node));
         if !have_enough_tried || *holding_there < view.holding {
             return;
@@ -143,6 +159,7 @@ impl LoadBalancer {
             }
         }
         self.log.jobs.get_mut(&job).expect("found above").verdict = Verdict::Blamed;
+        self.touch_job(job);
     }
 
     /// The window of the job's account, if this worker gets the job's chunks only as probes.
@@ -158,7 +175,7 @@ impl LoadBalancer {
             .filter(|it| it.fails(view.id))?;
         let is_blamed = matches!(view.verdict, Verdict::Blamed);
 
-        for other in self.workers_for(view).take(FAILING_LOOKS_MAX) {
+        for other in self.workers_among(view, |_| true).take(FAILING_LOOKS_MAX) {
             let of_other = other.windows.get(&account);
             let is_promising = !is_blamed && of_other.is_none_or(|it| !it.fails(view.id));
             let runs_on = other.load.holding(view.id) > 0 && window.outpaces(of_other);

@@ -11,6 +11,7 @@ use wire::job::{JobBody, JobControl, JobPayment, JobShape, WorkerKind};
 use wire::owner::{JobOwner, UserRefusal};
 use wire::quota::Quotas;
 use wire::range_map::{RangeMap, complement};
+use wire::resources::WHOLE;
 use wire::{
     AccountId, BootNonce, ChunkRange, ChunkSet, DecodeError, Duration, Instant, JobId, Message,
     NodeId,
@@ -293,6 +294,13 @@ impl JobView {
             && !self.is_preemptible()
             && !self.is_service
             && !self.shape.is_checkup()
+    }
+
+    /// True if a chunk fits such a worker beside the room that all its GPUs keep.
+    pub fn fits_beside_gpus(&self, kind: &WorkerKind) -> bool {
+        let mut need = self.need_on(kind).resources;
+        need.add(&kind.kept_per_gpu, kind.total.gpus_milli / WHOLE);
+        kind.total.covers(&need)
     }
 
     /// False if a reservation on such a worker would keep GPUs idle for a job that fits elsewhere.

@@ -1,6 +1,7 @@
 //! The two facts about waiting jobs that change without any event of the job.
 //!
-//! A job spares GPUs only while it fits a worker without any.
+//! A job spares GPUs only while it fits a worker without any. A failing worker does not count if
+//! the kept room shuts the job out of a worker with GPUs, which may be the only healthy one.
 //!
 //! The order of accounts alone could starve a job: an account that keeps many idle CPUs busy may
 //! never be the first for a GPU. So a job that has held nothing for a half-life becomes *overdue*,
@@ -11,6 +12,7 @@ use std::collections::BTreeMap;
 
 use wire::{AccountId, Duration, Instant, JobId, NodeId};
 
+use super::health::{FAILING_LOOKS_MAX, is_to_blame};
 use super::log_view::JobView;
 use super::order::Tier;
 use super::{LoadBalancer, Timer};
@@ -34,11 +36,18 @@ impl LoadBalancer {
 
         let known = view.plain_worker.and_then(|node| self.workers.get(&node));
         let known = known.filter(|it| it.is_listed_without_gpus() && self.may_run(it, view));
-        let worker = known.or_else(|| {
-            self.workers_among(view, |kind| kind.total.gpus_milli == 0)
-                .next()
-        });
-        worker.map(|worker| worker.node)
+        let others = self.workers_among(view, |kind| kind.total.gpus_milli == 0);
+
+        let mut failing = None;
+        for worker in known.into_iter().chain(others).take(FAILING_LOOKS_MAX) {
+            if !is_to_blame(worker, view) {
+                return Some(worker.node);
+            }
+            failing = failing.or(Some(worker.node));
+        }
+
+        let mut shut = self.workers_among(view, |kind| !view.fits_beside_gpus(kind));
+        failing.filter(|_| shut.all(|worker| is_to_blame(worker, view)))
     }
 
     pub(super) fn review_soon(&mut self) {
@@ -57,8 +66,9 @@ impl LoadBalancer {
                 continue;
             }
             let known = view.plain_worker.and_then(|node| self.workers.get(&node));
-            let is_settled =
-                known.is_some_and(|it| it.is_listed_without_gpus() && it.ends_at().is_none());
+            let is_settled = known.is_some_and(|it| {
+                it.is_listed_without_gpus() && it.ends_at().is_none() && !is_to_blame(it, view)
+            });
             if !is_settled && self.worker_without_gpus(view) != view.plain_worker {
                 self.indexes.stale_jobs.insert(*job);
             }

@@ -173,9 +173,7 @@ impl LoadBalancer {
         view: &'a JobView,
     ) -> impl Iterator<Item = &'a WorkerView> {
         self.workers_among(view, |kind| {
-            let mut need = view.need_on(kind).resources;
-            need.add(&kind.kept_from(&view.shape, kind.total.gpus_milli), 1);
-            kind.total.covers(&need)
+            !view.shape.spares_gpus || view.fits_beside_gpus(kind)
         })
     }
 
