@@ -121,3 +121,12 @@ def test_a_worker_sets_its_worth_and_what_its_gpus_keep(cluster):
         assert "keeps it for its free GPUs" in explained
         assert "has 0.0 % of the recent use" in explained
         bob.ok(f"zg cancel {job}")
+
+
+def test_those_who_wait_learn_that_a_budget_has_stopped_the_job(cluster):
+    ann = cluster.login("ann")
+    ann.start("run", "zg run --shell 'echo started; sleep 1000'", "started")
+    ann.start("wait", "sh -c 'echo started; exec zg wait 1'", "started")
+
+    cluster.operator.ok("zg budget set ann 0.001")
+    until("both say so", lambda: all("zg job release 1" in ann.log(it) for it in ["run", "wait"]))

@@ -69,6 +69,7 @@ pub struct Printer<'a> {
     /// False if the last byte that was printed is not a newline.
     is_at_line_start: bool,
     has_shown_failure: bool,
+    hold: wait::HoldNotice,
     pub summary: JobSummary,
     /// The message to print if a chunk's program is not found. It is printed only once.
     not_found: Option<String>,
@@ -126,6 +127,7 @@ impl<'a> Printer<'a> {
             bar: JobBar::on_terminal(output).filter(|_| chunk_count > 1),
             is_at_line_start: true,
             has_shown_failure: false,
+            hold: wait::HoldNotice::default(),
             summary: JobSummary::default(),
             reason: None,
             unfinished: 0,
@@ -196,17 +198,16 @@ impl<'a> Printer<'a> {
         self.unprinted.is_empty()
     }
 
-    /// Prints the chunks whose end events were missed.
+    /// Prints what no event has shown: a hold, and chunks whose end events were missed.
     fn print_missed(&mut self) -> Result<(), ReadError> {
         if self.unprinted.is_empty() {
             return Ok(());
         }
 
-        let ended = self
-            .connection
-            .job_by_id(self.submitted.job)?
-            .counts
-            .ended();
+        let record = self.connection.job_by_id(self.submitted.job)?;
+        self.hold.update(self.connection, self.output, &record);
+
+        let ended = record.counts.ended();
         // Compare the counts first: usually no event was missed, and listing all chunks is
         // expensive.
         if ended + self.unprinted.len() - self.held.len() > u64::from(self.chunk_count) {

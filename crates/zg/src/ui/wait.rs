@@ -21,6 +21,20 @@ pub const UNEXPLAINED_MAX: Duration = Duration::from_secs(2);
 /// The records of a job with more chunks are not read for its summary.
 const SUMMARIZED_MAX: u64 = 2_000_000;
 
+/// Reports once that a budget has stopped a job, which then waits for its owner.
+#[derive(Default)]
+pub struct HoldNotice {
+    is_shown: bool,
+}
+
+impl HoldNotice {
+    pub fn update(&mut self, connection: &mut Connection, output: &Output, job: &JobRecord) {
+        let is_held = job.is_held_by_budget && job.counts.running == 0;
+        // The wait itself reports lasting trouble.
+        self.is_shown = is_held && (self.is_shown || explain(connection, output, job.job).is_ok());
+    }
+}
+
 /// Waits until a job has ended, and shows its progress and its first failure meanwhile.
 fn wait_job(
     connection: &mut Connection,
@@ -30,7 +44,12 @@ fn wait_job(
 ) -> Result<JobRecord, Failure> {
     let mut bar = JobBar::on_terminal(output).filter(|_| !job.state.is_terminal());
     let mut may_show_failure = output.shows_progress();
+    // A job that is already held is explained like any other that waits.
+    let mut hold = HoldNotice {
+        is_shown: job.is_held_by_budget && job.counts.running == 0,
+    };
     let mut show = |connection: &mut Connection, record: &JobRecord| {
+        hold.update(connection, output, record);
         if record.counts.failed > 0 && std::mem::take(&mut may_show_failure) {
             let mut show = || show_first_failure(connection, output, record);
             // The wait itself goes on, and reports lasting trouble.
