@@ -398,3 +398,30 @@ def test_a_program_reads_its_memory_limit_and_cannot_change_it(ann, cluster):
     offered = cluster.operator.nodes("worker")[0]["memory_bytes"]
     for option, limit in [("--mem 100MiB", 100 << 20), ("--mem 50MiB", 50 << 20), ("", offered)]:
         ann.ok(f"zg run {option} -- sh -c '{script}'", f"{limit}\n")
+
+
+# It computes its usage as Ray does, in units of 100 MiB.
+READS_USAGE = """import os, time
+is_old = os.path.isdir("/sys/fs/cgroup/memory")
+os.chdir("/sys/fs/cgroup/memory" if is_old else "/sys/fs/cgroup")
+name, prefix = ("usage_in_bytes", "total_") if is_old else ("current", "")
+
+def used():
+    stat = dict(line.split() for line in open("memory.stat"))
+    cache = int(stat[prefix + "active_file"]) + int(stat[prefix + "inactive_file"])
+    return (int(open("memory." + name).read()) - cache) // (100 << 20)
+
+assert used() <= 0
+held = b"x" * (120 << 20)
+while used() <= 0:
+    time.sleep(0.1)
+print(used())
+"""
+
+
+@pytest.mark.parametrize("lacks", [(), ("cgroups",)])
+def test_a_program_reads_its_own_usage_beside_its_limit(start_cluster, lacks):
+    ann = start_cluster(workers=1, lacks=lacks).login("ann")
+    ann.write({"usage.py": READS_USAGE})
+    for option in ["--mem 300MiB", ""]:
+        ann.ok(f"zg run {option} -- /usr/bin/python3 usage.py", "1\n")

@@ -39,6 +39,7 @@ pub use connected::set_terminal_size;
 use crate::clock::now;
 use crate::copier::Copier;
 use crate::grace::{self, Grace};
+use crate::group::shown::ShownUsage;
 use crate::group::{CpuTime, Group, GroupExit, Memory, OomScore};
 use crate::host_file::ErrorFile;
 use crate::lease::{self, SlotLease};
@@ -175,6 +176,9 @@ struct RunningProgram {
     usage: Usage,
     /// In bytes.
     memory_max: Option<u64>,
+    /// See `StartProgram::shown_memory`.
+    shown_memory: u64,
+    shown_usage: Option<ShownUsage>,
     is_out_of_memory: bool,
     sweeper: Vec<CString>,
     has_terminal: bool,
@@ -204,6 +208,8 @@ impl RunningProgram {
             started,
             usage: Usage::default(),
             memory_max: None,
+            shown_memory: 0,
+            shown_usage: None,
             is_out_of_memory: false,
             sweeper: Vec::new(),
             has_terminal: false,
@@ -322,10 +328,9 @@ impl SlotProcess {
             // Any reports that are still queued were delayed in the previous iteration.
             let has_delayed = !self.outgoing.is_empty();
             let is_new = self.streams.are_unwatched();
-            let checks_memory = self
-                .running
-                .as_ref()
-                .is_some_and(|running| running.memory_max.is_some());
+            let checks_memory = self.running.as_ref().is_some_and(|running| {
+                running.memory_max.is_some() || running.shown_usage.is_some()
+            });
             let timeout = self.timeout(is_new, has_delayed, checks_memory);
             let [is_readable, is_signaled] = self.wait(true, timeout)?;
 

@@ -57,7 +57,7 @@ use wire::job::as_path;
 use crate::copier::CopyFiles;
 use crate::credentials::{AsUser, CLUSTER_USER_HOME, CLUSTER_USER_NAME, Credentials};
 use crate::directory_state::{DirState, Snapshot, directory_state};
-use crate::group::shown::{ShownGroups, ShownLimit};
+use crate::group::shown::{CONTAINER_GROUPS, ShownGroups, ShownLimit, ShownUsage};
 use crate::input::InputDirectory;
 use crate::ipc::{QueueDirectory, has_ipc_objects};
 use crate::mount_point::{self, MountPoints};
@@ -347,6 +347,22 @@ impl Sandbox {
 
         self.user_files = Some((identify(), home.to_owned()));
         Ok(())
+    }
+
+    /// The file that has to show the memory usage of a run, set to 0.
+    pub(crate) fn reset_usage(&self, start: &StartProgram) -> io::Result<Option<ShownUsage>> {
+        let usage = match &start.container {
+            Some(container) => {
+                let at = as_path(container.to_bytes()).join(CONTAINER_GROUPS);
+                self.groups.show_usage(&at)?
+            }
+            None => self.limit.as_ref().and_then(|limit| limit.usage.clone()),
+        };
+
+        if let Some(usage) = &usage {
+            usage.set(0)?;
+        }
+        Ok(usage)
     }
 
     /// Creates the mounts for a run. Reuses those of the previous run if they are the same.

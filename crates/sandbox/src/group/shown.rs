@@ -5,13 +5,15 @@
 //! may be a covered one. Both ways must lead to the limit.
 //!
 //! The limit is a plain file that covers the kernel's. So it is also right for a chunk that shares
-//! the worker's memory, and on a worker without control groups.
+//! the worker's memory, and on a worker without control groups. There, the slot process also writes
+//! the usage that it measures. Otherwise Ray would subtract that of the whole machine from the limit.
 
 use std::ffi::{CStr, CString};
 use std::fs;
 use std::io;
 use std::os::unix::fs::{FileExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, mount, mount_bind, mount_remount};
@@ -27,13 +29,29 @@ pub const GROUPS: &str = "/sys/fs/cgroup";
 /// The directory of a container that its runtime has to mount at `GROUPS`.
 pub const CONTAINER_GROUPS: &str = "groups";
 
-const LIMIT_OF_VERSION_1: &str = "memory.limit_in_bytes";
-const LIMIT_OF_VERSION_2: &str = "memory.max";
+/// The files of the memory controller that differ between the versions.
+struct MemoryFiles {
+    limit: &'static str,
+    usage: &'static str,
+    /// The lines of `memory.stat` which say that the usage includes no page cache.
+    no_cache: &'static str,
+}
+
+const VERSION_1: MemoryFiles = MemoryFiles {
+    limit: "memory.limit_in_bytes",
+    usage: "memory.usage_in_bytes",
+    no_cache: "total_inactive_file 0\ntotal_active_file 0\n",
+};
+const VERSION_2: MemoryFiles = MemoryFiles {
+    limit: "memory.max",
+    usage: "memory.current",
+    no_cache: "inactive_file 0\nactive_file 0\n",
+};
 
 /// The groups of this process that its programs see.
 #[derive(Debug)]
 pub(crate) struct ShownGroups {
-    /// The slot's group in each hierarchy; empty = it has none.
+    /// The slot's group in each hierarchy in which it has one.
     own: Vec<GroupPath>,
     /// The group with the memory controller. It need not be the slot's own.
     memory: GroupPath,
@@ -55,7 +73,12 @@ pub(crate) struct ShownLimit {
     file: fs::File,
     /// The limit that was last written.
     bytes: Option<u64>,
+    pub(crate) usage: Option<ShownUsage>,
 }
+
+/// The file from which programs read their memory usage, if the kernel does not count it.
+#[derive(Clone, Debug)]
+pub(crate) struct ShownUsage(Rc<fs::File>);
 
 /// Sources and mount points of read-only mounts, in the order in which they are made.
 #[derive(Debug, Default)]
@@ -83,7 +106,8 @@ impl ShownGroups {
         let is_at_top = has_one_hierarchy() && !self.own.is_empty() && enter_group_namespace();
 
         mount("zg", at, "tmpfs", PRIVATE, c"mode=755")?;
-        let limit = ShownLimit::create(&at.join(".limit"))?;
+        let mut limit = ShownLimit::create(&at.join(".limit"))?;
+        limit.usage = self.show_usage(at)?;
         let source = descriptor_path(&limit.file);
         self.lay_out(at, Path::new(&source), is_at_top)?.mount()?;
         Ok(limit)
@@ -98,6 +122,21 @@ impl ShownGroups {
         let at = directory.join(CONTAINER_GROUPS);
         create_directories(&at)?;
         self.lay_out(&at, &limit, true)
+    }
+
+    /// Creates the files for the usage below `at`, unless the slot's group has them.
+    pub(crate) fn show_usage(&self, at: &Path) -> io::Result<Option<ShownUsage>> {
+        if self.own.iter().any(|group| group.top == self.memory.top) {
+            return Ok(None);
+        }
+
+        let names = self.memory.files();
+        let top = at.join(&self.memory.top);
+        create_directories(&top)?;
+        create_file(&top.join("memory.stat"))?.write_all_at(names.no_cache.as_bytes(), 0)?;
+
+        let usage = create_file(&top.join(names.usage))?;
+        Ok(Some(ShownUsage(Rc::new(usage))))
     }
 
     /// Creates the mount points below `at`. With `is_at_top`, each group is the top of its
@@ -124,7 +163,7 @@ impl ShownGroups {
             }
         }
 
-        let name = self.memory.limit_name();
+        let name = self.memory.files().limit;
         let place = self.memory.place(is_at_top).join(name);
         mounts.add_file(limit, &at.join(&place))?;
         link(
@@ -155,24 +194,22 @@ impl GroupPath {
         if is_at_top { &self.top } else { &self.whole }
     }
 
-    fn limit_name(&self) -> &'static str {
+    fn files(&self) -> MemoryFiles {
         if self.top.to_string_lossy().contains(MEMORY) {
-            LIMIT_OF_VERSION_1
+            VERSION_1
         } else {
-            LIMIT_OF_VERSION_2
+            VERSION_2
         }
     }
 }
 
 impl ShownLimit {
     fn create(path: &Path) -> io::Result<Self> {
-        let file = fs::File::options()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open(path)?;
-        file.set_permissions(fs::Permissions::from_mode(0o644))?;
-        Ok(Self { file, bytes: None })
+        Ok(Self {
+            file: create_file(path)?,
+            bytes: None,
+            usage: None,
+        })
     }
 
     pub(crate) fn set(&mut self, bytes: u64) -> io::Result<()> {
@@ -183,6 +220,13 @@ impl ShownLimit {
         }
         self.bytes = Some(bytes);
         Ok(())
+    }
+}
+
+impl ShownUsage {
+    /// The text has a fixed length, so that a reader never finds the rest of an earlier one.
+    pub(crate) fn set(&self, bytes: u64) -> io::Result<()> {
+        self.0.write_all_at(format!("{bytes:<20}\n").as_bytes(), 0)
     }
 }
 
@@ -240,6 +284,17 @@ pub(crate) fn create_directories(path: &Path) -> io::Result<()> {
         fs::set_permissions(directory, fs::Permissions::from_mode(0o755))?;
     }
     Ok(())
+}
+
+/// Opens a file for writing. Everybody can read it, whatever the worker's umask.
+fn create_file(path: &Path) -> io::Result<fs::File> {
+    let file = fs::File::options()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path)?;
+    file.set_permissions(fs::Permissions::from_mode(0o644))?;
+    Ok(file)
 }
 
 /// Creates a link, unless its name is taken.

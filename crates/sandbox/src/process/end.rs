@@ -104,9 +104,7 @@ impl SlotProcess {
         };
         running.is_out_of_memory |= match &mut self.memory {
             Some(memory) => memory.has_killed(),
-            None => running
-                .memory_max
-                .is_some_and(|limit| limit < tree::memory_bytes(limit)),
+            None => running.measure_memory(),
         };
         running.is_out_of_memory
     }
@@ -250,4 +248,22 @@ impl SlotProcess {
 
 fn timeval_us(time: libc::timeval) -> u64 {
     time.tv_sec.unsigned_abs() * 1_000_000 + time.tv_usec.unsigned_abs()
+}
+
+impl RunningProgram {
+    /// Shows the run its usage of memory, and returns true if that exceeds its limit.
+    fn measure_memory(&self) -> bool {
+        if self.memory_max.is_none() && self.shown_usage.is_none() {
+            return false;
+        }
+
+        // Ray kills its tasks at 95 % of the limit, so the figure has to be exact before that.
+        let limit = self.memory_max.unwrap_or(self.shown_memory);
+        let used = tree::memory_bytes(limit / 10 * 9);
+        if let Some(usage) = &self.shown_usage {
+            // The program then reads the figure before.
+            let _ = usage.set(used);
+        }
+        self.memory_max.is_some_and(|limit| limit < used)
+    }
 }

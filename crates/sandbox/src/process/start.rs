@@ -65,10 +65,20 @@ impl SlotProcess {
             return self.report(&SlotReport::Failed { run, error });
         }
 
+        let usage = match self.sandbox.reset_usage(start) {
+            Ok(usage) => usage,
+            Err(error) => {
+                let error = StartError::of_slot(&error);
+                return self.report(&SlotReport::Failed { run, error });
+            }
+        };
+
         match self.launch(start) {
             Ok(main) => {
                 self.running = Some(RunningProgram {
                     memory_max: start.memory,
+                    shown_memory: start.shown_memory,
+                    shown_usage: usage,
                     sweeper: start.sweeper.clone(),
                     has_terminal: start.has_terminal(),
                     ..RunningProgram::new(run, main, started)
