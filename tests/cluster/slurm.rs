@@ -335,3 +335,10 @@ fn sinfo_lists_a_drained_node_with_its_reason() {
     dev.zg(&["node", "drain", "worker1"]).expect_success();
     assert_eq!(reasons(), "worker1:drained\n");
 }
+
+#[test]
+fn tasks_that_share_a_job_are_told_their_number_of_threads() {
+    let dev = with_slurm_commands();
+    let printed = slurm(&dev, "srun -n2 printenv OMP_NUM_THREADS");
+    assert_eq!(printed.expect_success().text(), "1\n1\n");
+}

@@ -21,7 +21,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("ZG_NODE_ID", "The uuid of the worker."),
         ("TMPDIR", "An empty directory of the chunk's own. The job can override it."),
         ("OMP_NUM_THREADS", "Its whole CPUs, at least 1; so are `PYTHON_CPU_COUNT`, `LOKY_MAX_CPU_COUNT`, `MC_CORES` and \
-                             `R_PARALLELLY_AVAILABLECORES_FALLBACK`. The job can override them."),
+                             `R_PARALLELLY_AVAILABLECORES_FALLBACK`. The job can override them. Jobs of Slurm's commands get them only from `srun`."),
         ("PYTHONUNBUFFERED", "1. The job can override it."),
     ]),
     ("Set for some chunks", &[

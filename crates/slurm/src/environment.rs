@@ -4,7 +4,6 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
 use submit::project::is_own_variable;
-use wire::variables::POOL_VARIABLES;
 
 use crate::own_path;
 
@@ -38,7 +37,6 @@ pub fn inherited(export: &str) -> Vec<OsString> {
         // not set itself.
         let is_kept = |name: &str| match name {
             "TMPDIR" => !is_temporary_directory_of_chunk(),
-            _ if is_default_pool_size(name) => false,
             _ => name != "SLURM_RESTART_COUNT" && !is_own_variable(name),
         };
         let all = std::env::vars_os().filter(|(name, _)| is_kept(&name.to_string_lossy()));
@@ -59,14 +57,6 @@ pub fn inherited(export: &str) -> Vec<OsString> {
     variables
         .extend(named_exports(export).map(|(name, value)| [name.into(), value].join("=".as_ref())));
     variables
-}
-
-/// True if this variable has the size of a pool that the worker or `srun` has set, and not the user.
-/// Both set all such variables alike, and scripts leave the one that is only a fallback alone.
-pub fn is_default_pool_size(name: &str) -> bool {
-    POOL_VARIABLES.contains(&name)
-        && std::env::var_os("ZG_JOB_ID").is_some()
-        && std::env::var_os(name) == std::env::var_os("R_PARALLELLY_AVAILABLECORES_FALLBACK")
 }
 
 /// True if `TMPDIR` is deleted with the chunk that this process runs in.

@@ -17,7 +17,7 @@ use wire::resources::WHOLE;
 use wire::variables::POOL_VARIABLES;
 
 use crate::allocation::{JobAllocation, StepHold};
-use crate::environment::{exports_all, is_default_pool_size, named_exports};
+use crate::environment::{exports_all, named_exports};
 use crate::options::{check_nodes, count, is_given, text};
 use crate::request::{appends, memory, tasks};
 use crate::task::{self, StepTask, Supervision, TaskInput};
@@ -300,8 +300,10 @@ impl StepLaunch<'_> {
                 .envs(std::env::vars_os().filter(|(name, _)| is_kept(&name.to_string_lossy())));
         }
 
+        // Tasks are not bound to CPUs, so a program that counts them finds all of the job.
         for name in POOL_VARIABLES {
-            if !exports_all(export) || is_default_pool_size(name) {
+            let is_set = exports_all(export) && std::env::var_os(name).is_some();
+            if !is_set && self.need.threads < self.job.cpus {
                 command.env(name, self.need.threads.to_string());
             }
         }

@@ -154,10 +154,15 @@ impl BaseEnvironment {
             }
         }
 
-        let cpus = u64::from(run.cpus_milli);
-        for name in POOL_VARIABLES {
-            variables.set(name.as_bytes(), (cpus / 1000).max(1).to_string().as_bytes());
+        // `srun` and `sbatch` pass all variables on, and could not tell these from the user's own.
+        let mut of_chunk = run.job.spec.command.chunk_environment.iter();
+        if !of_chunk.any(|(name, _)| name == b"SLURM_JOB_ID") {
+            let cpus = (run.cpus_milli / 1000).max(1).to_string();
+            for name in POOL_VARIABLES {
+                variables.set(name.as_bytes(), cpus.as_bytes());
+            }
         }
+
         // Otherwise Python holds its output back, and loses it if the chunk is canceled.
         variables.set(b"PYTHONUNBUFFERED", b"1");
 
