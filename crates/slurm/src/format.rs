@@ -159,6 +159,11 @@ pub fn invalid_field(name: &str) -> Failure {
         .hint("See the manual's chapter on Slurm")
 }
 
+pub fn field_not_among<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Failure {
+    let known: Vec<_> = known.collect();
+    invalid_field(name).hint(format!("The fields are: {}", known.join(", ")))
+}
+
 pub fn columns(pieces: &[FormatPiece]) -> impl Iterator<Item = &Column> {
     pieces.iter().filter_map(|piece| {
         if let FormatPiece::Column(column) = piece {

@@ -154,7 +154,7 @@ fn show_nodes(context: &Context, rest: &[&str]) -> Result<(), Failure> {
         let memory = node.memory >> 20;
         print(&format!(
             "NodeName={name} CPUTot={cpus} RealMemory={memory} State={}",
-            node.state.word().to_uppercase()
+            crate::sinfo::state_of(node).1.to_uppercase()
         ));
     }
     Ok(())

@@ -12,7 +12,7 @@ use wire::resources::{WHOLE, thousandths_text};
 use wire::{NodeState, Role};
 
 use crate::choice::{check_cluster, parsed};
-use crate::format::{FormatPiece, columns, invalid_field, line, of_letters, of_long_names};
+use crate::format::{FormatPiece, columns, field_not_among, line, of_letters, of_long_names};
 use crate::place::{gres, hosts};
 use crate::{Context, PARTITION};
 
@@ -130,12 +130,14 @@ fn named_pieces(fields: &str) -> Result<Vec<FormatPiece>, Failure> {
             continue;
         };
 
-        let (field, header) = INFO_LETTERS
+        let known = INFO_LETTERS
             .iter()
             .map(|(_, field, header)| (*field, *header))
-            .chain(WITHOUT_LETTER)
+            .chain(WITHOUT_LETTER);
+        let (field, header) = known
+            .clone()
             .find(|(field, _)| field.eq_ignore_ascii_case(&column.field))
-            .ok_or_else(|| invalid_field(&column.field))?;
+            .ok_or_else(|| field_not_among(&column.field, known.map(|(field, _)| field)))?;
         column.field = field.into();
         column.header = header.into();
     }
@@ -210,7 +212,8 @@ fn parse_states(list: &str) -> Result<Vec<(&'static str, &'static str)>, Failure
     list.split(',').map(state).collect()
 }
 
-fn state_of(node: &NodeRecord) -> (&'static str, &'static str) {
+/// The short and the long name of a node's state.
+pub fn state_of(node: &NodeRecord) -> (&'static str, &'static str) {
     let [idle, mixed, allocated, drained, down] = STATES;
     match node.state {
         NodeState::Lost => down,

@@ -11,7 +11,7 @@ use wire::WallTime;
 
 use crate::Context;
 use crate::choice::parsed;
-use crate::format::invalid_field;
+use crate::format::field_not_among;
 use crate::id::parse_list;
 use crate::row::{Row, RowFilter, Style, duration, read};
 use crate::state::RUNNING;
@@ -64,7 +64,8 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
             .iter()
             .all(|(header, _)| *header != column.header)
         {
-            return Err(invalid_field(&column.field));
+            let known = STATUS_COLUMNS.iter().map(|(header, _)| *header);
+            return Err(field_not_among(&column.field, known));
         }
     }
 

@@ -93,9 +93,14 @@ impl Core {
 
         let runs = || self.presence.running_on(record.node);
         let mut held = Resources::default();
-        runs()
-            .filter_map(|run| self.state.jobs.get(&run.job))
-            .for_each(|job| held.add(&job.shape().resources(), 1));
+        for job in runs().filter_map(|run| self.state.jobs.get(&run.job)) {
+            let shape = job.shape();
+            let mut resources = shape.resources();
+            if shape.requirements.is_exclusive {
+                resources.cpus_milli = record.cpus_milli.into();
+            }
+            held.add(&resources, 1);
+        }
 
         let primary = self.presence.primary(&self.state.epoch);
         NodeHealth {
