@@ -60,14 +60,14 @@ fn a_cut_shorter_than_the_wait_restarts_nothing() {
 #[test]
 fn a_run_that_was_given_up_is_killed_instead_of_thawed() {
     let mut cluster = Scenario::with_workers(2);
-    let Started { job, holder, idle } = start(&mut cluster, on_shared_paths(260));
+    let Started { job, holder, idle } = start(&mut cluster, on_shared_paths(320));
 
     cluster.isolate(holder);
     cluster.run(305 * SECOND);
     assert_eq!(cluster.history(job, 0), [(holder, 1), (idle, 2)]);
 
     cluster.heal();
-    cluster.run(270 * SECOND);
+    cluster.run(330 * SECOND);
     let endings: Vec<_> = cluster
         .runs(job, 0)
         .iter()

@@ -232,11 +232,18 @@ pub(super) const MUTANTS: &[Mutant] = &[
         bug: "a worker is declared lost although the leader receives its heartbeats",
         scenario: "needless_reruns::a_worker_that_still_reaches_the_leader_is_not_lost",
         symptom: "declared lost within the grace period",
-        edits: &[Edit {
-            folder: MASTER,
-            code: "silence < self.config.timings.grace_ms",
-            replacement: "!BUG && CODE",
-        }],
+        edits: &[
+            Edit {
+                folder: MASTER,
+                code: "silence < self.config.timings.grace_ms",
+                replacement: "!BUG && CODE",
+            },
+            Edit {
+                folder: MASTER,
+                code: "self.presence.awaited(worker, item.job(), item.range(), now)",
+                replacement: "CODE.into_iter().filter(|_| !BUG)",
+            },
+        ],
     },
     Mutant {
         bug: "a restarted load balancer continues the epoch of its earlier process",
@@ -319,8 +326,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         symptom: "whose room changes",
         edits: &[Edit {
             folder: BALANCER,
-            code: "!backfill::fits(view.time_limit(), opening.at, view.shape.grace, self.now)",
-            replacement: "CODE && !BUG",
+            code: "at.since(now).checked_sub(grace)",
+            replacement: "if BUG { Some(UNKNOWN_END_LIMIT) } else { CODE }",
         }],
     },
     Mutant {
