@@ -217,7 +217,8 @@ fn run_cluster(options: &Options, seed: u64, programs: &Path) -> Result<Vec<Stri
     Ok(errors)
 }
 
-/// With two builds, also writes a backup after the first switch, and returns it.
+/// With two builds, also writes a backup after the first downgrade, and returns it. The cluster
+/// ends with the later build, which has to read that backup; the reverse is not promised.
 #[expect(
     clippy::disallowed_methods,
     reason = "only cores must not read the clock"
@@ -234,18 +235,10 @@ fn inject_faults(
     let begun = Instant::now();
     std::thread::sleep(QUIET);
     let mut plan = Vec::new();
-    // There is at least one upgrade and one downgrade.
-    let mut switches_due = if options
-        .faults
-        .iter()
-        .any(|fault| fault.kind == Kind::Switch)
-    {
-        2_u32
-    } else {
-        0
-    };
+    let has_switches = options.faults.iter().any(|it| it.kind == Kind::Switch);
+    let mut is_upgraded = false;
 
-    while begun.elapsed() < options.length || switches_due > 0 {
+    while begun.elapsed() < options.length || has_switches && (backup.is_none() || !is_upgraded) {
         if plan.is_empty() {
             // No fault is repeated before all have been injected.
             plan.clone_from(&options.faults);
@@ -256,8 +249,8 @@ fn inject_faults(
         std::thread::sleep(Duration::from_millis(random.u64(..PAUSE_MAX_MS)));
         let targets = inject(fault, machines, load, builds.as_deref_mut(), &mut random)?;
         if fault.kind == Kind::Switch {
-            switches_due = switches_due.saturating_sub(1);
-            if backup.is_none() {
+            is_upgraded = !is_upgraded;
+            if backup.is_none() && !is_upgraded {
                 backup = Some(Acknowledged::back_up(machines)?);
             }
         }
