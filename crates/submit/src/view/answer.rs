@@ -372,9 +372,9 @@ impl<'a> Answer<'a> {
                     NodeContent::Pending | NodeContent::Denied | NodeContent::Changed => None,
                 };
                 open.extend(children.unwrap_or_default());
-            } else if with_files && self.is_missing(id) {
+            } else if with_files {
                 let size = size_of_file(&self.scan, id);
-                if size <= self.room.bytes && self.store(id) {
+                if size <= self.room.bytes && self.is_missing(id) && self.store(id) {
                     self.room.bytes -= size;
                 }
             }
