@@ -27,6 +27,7 @@ fn a_held_chunk() -> Replica {
 
 fn request(worker: NodeId, number: u64, items: &[ChunkItem]) -> Vec<u8> {
     let list = LeaseList {
+        members: Vec::new(),
         worker,
         boot: boot(1),
         number,

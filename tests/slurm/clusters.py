@@ -1,25 +1,31 @@
-"""Two clusters that look alike: one node with 32 CPUs, 32,000 MiB, two GPUs, the feature `fast` and
-two licenses.
+"""Two clusters that look alike: two licenses, and nodes that each have 32 CPUs, 32,000 MiB, two
+GPUs and the feature `fast`.
 
-Each function is a context that yields the shell of the user `nobody`.
+`real_slurm` and `ziggurat` take the names of the nodes. Each is a context that yields the shell of
+the user `nobody`, whose home all nodes share.
 """
 
-from contextlib import contextmanager
+import subprocess
+from contextlib import ExitStack, contextmanager
 
 from lab import Cluster, Machine, until
-from lab.cluster import OWN_DEVICES
+from lab.cluster import OWN_DEVICES, SUBNET
 
 USER = "nobody"
+ONE_NODE = ("node",)
+TWO_NODES = ("node1", "node2")
 
+# Each node has its own /run and /dev/shm.
 SLURM = """
 ClusterName=ziggurat
-SlurmctldHost=node(127.0.0.1)
+SlurmctldHost={head}
 SlurmUser=root
-AuthInfo=socket={0}/munge.socket,cred_expire=10
-StateSaveLocation={0}/state
-SlurmdSpoolDir={0}/spool
-SlurmctldPidFile={0}/slurmctld.pid
-SlurmdPidFile={0}/slurmd.pid
+AuthInfo=socket=/run/munge.socket,cred_expire=10
+StateSaveLocation={home}/state
+SlurmdSpoolDir=/run/spool
+TmpFS=/dev/shm
+SlurmctldPidFile={home}/slurmctld.pid
+SlurmdPidFile=/run/slurmd.pid
 FirstJobId=1000
 ProctrackType=proctrack/linuxproc
 TaskPlugin=task/none
@@ -30,23 +36,23 @@ MpiDefault=none
 ReturnToService=2
 JobAcctGatherType=jobacct_gather/linux
 AccountingStorageType=accounting_storage/slurmdbd
-AccountingStorageHost=127.0.0.1
-AccountingStoragePass={0}/munge.socket
+AccountingStorageHost={head}
+AccountingStoragePass=/run/munge.socket
 AccountingStoreFlags=job_comment
 SlurmdParameters=config_overrides
 SchedulerParameters=batch_sched_delay=0,sched_interval=1
 GresTypes=gpu
 Licenses=matlab:2
-NodeName=node NodeAddr=127.0.0.1 CPUs=32 RealMemory=32000 Features=fast Gres=gpu:2 State=UNKNOWN
+NodeName={nodes} CPUs=32 RealMemory=32000 Features=fast Gres=gpu:2 State=UNKNOWN
 PartitionName=main Nodes=ALL Default=YES MaxTime=INFINITE State=UP
 PartitionName=short Nodes=ALL MaxTime=INFINITE State=UP
 """
 ACCOUNTING = """
-AuthInfo=socket={0}/munge.socket
-DbdHost=node
+AuthInfo=socket=/run/munge.socket
+DbdHost={head}
 DbdAddr=127.0.0.1
 SlurmUser=root
-PidFile={0}/slurmdbd.pid
+PidFile={home}/slurmdbd.pid
 StorageType=accounting_storage/mysql
 StorageHost=127.0.0.1
 StorageUser=root
@@ -60,38 +66,69 @@ done
 
 
 @contextmanager
-def real_slurm(more_settings="", accounts=("lab",)):
-    with Machine("node", parent="/tmp", is_bare=True) as node:
-        root = node.root
+def real_slurm(more_settings="", accounts=("lab",), names=ONE_NODE):
+    with ExitStack() as cleanup:
+        nodes = [
+            cleanup.enter_context(Machine(name, parent="/tmp", is_bare=True)) for name in names
+        ]
+        head = nodes[0]
+        root = head.root
         settings = str(root.home / "slurm.conf")
-        root.variables["SLURM_CONF"] = settings
-        root.profile = "set -e; "
+        for node in nodes:
+            node.root.variables["SLURM_CONF"] = settings
+            node.root.profile = "set -e; "
+            node.root.ok("mkdir /run/spool; mount -t tmpfs shm /dev/shm")
+        connect(nodes)
 
+        values = {"home": root.home, "head": head.name, "nodes": ",".join(names)}
         root.write(
             {
-                "slurm.conf": SLURM.format(root.home) + more_settings,
-                "slurmdbd.conf": ACCOUNTING.format(root.home),
+                "slurm.conf": SLURM.format(**values) + more_settings,
+                "slurmdbd.conf": ACCOUNTING.format(**values),
                 "gres.conf": f"Name=gpu File={root.home}/gpu[0-1] Flags=nvidia_gpu_env\n",
             }
         )
-        root.ok("mkdir state spool; chmod 600 slurmdbd.conf; mknod gpu0 c 1 3; mknod gpu1 c 1 5")
-        # Slurm and Open MPI need an address besides 127.0.0.1.
-        root.ok("ip link add one up type veth peer name two; ip link set two up")
-        root.ok("ip address add 10.77.0.1/24 dev one")
+        root.ok("mkdir state; chmod 600 slurmdbd.conf; mknod gpu0 c 1 3; mknod gpu1 c 1 5")
 
         root.ok("mungekey --create --keyfile munge.key")
-        root.start(
-            "munge",
-            "munged --foreground --force --key-file munge.key --socket $PWD/munge.socket "
-            "--pid-file munge.pid --seed-file seed",
-        )
-        until("munge listens", (root.home / "munge.socket").exists)
+        for node in nodes:
+            start_munge(node, root.home / "munge.key")
 
         start_accounting(root, ",".join(accounts))
         root.start("slurmctld", "slurmctld -D")
-        root.start("slurmd", "slurmd -D")
-        until("the node is idle", lambda: "idle" in root.run("sinfo -h -o %t").output.split())
-        yield node.shell("home", USER, SLURM_CONF=settings)
+        for node in nodes:
+            node.root.start("slurmd", "slurmd -D")
+        until("all nodes are idle", lambda: root.run("sinfo -h -o %t").output == "idle\n")
+        yield head.shell("home", USER, SLURM_CONF=settings)
+
+
+def connect(nodes):
+    """Connects the nodes to a bridge on the first one, and makes their names resolve."""
+    head = nodes[0]
+    head.root.ok("ip link add switch up type bridge")
+
+    hosts = "127.0.0.1 localhost\n"
+    for number, node in enumerate(nodes, 1):
+        cable = f"port{number} up master switch type veth peer name eth0 netns {node.pid}"
+        with head.network():
+            subprocess.run(["ip", "link", "add", *cable.split()], check=True)
+        node.root.ok(f"ip address add {SUBNET}.{number}/24 dev eth0; ip link set eth0 up")
+        hosts += f"{SUBNET}.{number} {node.name}\n"
+    # Otherwise the bridge would also answer ARP requests for the first node.
+    head.root.ok("ip link set switch arp off")
+
+    for node in nodes:
+        node.root.write({"hosts": hosts})
+        node.root.ok("mount --bind hosts /etc/hosts")
+
+
+def start_munge(node, key):
+    node.root.start(
+        "munge",
+        f"munged --foreground --force --key-file {key} --socket /run/munge.socket "
+        "--pid-file munge.pid --seed-file seed",
+    )
+    until("munge listens", node.file("/run/munge.socket").exists)
 
 
 def start_accounting(root, accounts):
@@ -111,16 +148,19 @@ def start_accounting(root, accounts):
 
 
 @contextmanager
-def ziggurat(programs):
+def ziggurat(programs, names=ONE_NODE):
     with Cluster(programs, workers=0) as cluster:
-        # Slurm's commands expect a shared home.
-        node = cluster.add_machine("node", sees=[cluster.laptop])
-        node.root.write({node.bin / "nvidia-smi": NVIDIA_SMI})
-        node.root.ok(f"{OWN_DEVICES} && cp -a /dev/null /dev/nvidia0 && cp -a /dev/nvidia{{0,1}}")
-        cluster.join(node, "--cpus 32 --mem 32000M --label fast=yes --resource matlab=2")
+        # The machines cannot resolve each other's names. Within a job, Ziggurat must provide them.
+        for name in names:
+            node = cluster.add_machine(name, sees=[cluster.laptop])
+            node.root.write({node.bin / "nvidia-smi": NVIDIA_SMI})
+            node.root.ok(OWN_DEVICES)
+            node.root.ok("cp -a /dev/null /dev/nvidia0 && cp -a /dev/nvidia{0,1}")
+            licenses = "--resource matlab=2" if name == names[0] else ""
+            cluster.join(node, f"--cpus 32 --mem 32000M --label fast=yes {licenses}")
 
-        # The answers were recorded on one machine.
-        cluster.laptop.root.ok("hostname node")
+        # The answers were recorded on the first node.
+        cluster.laptop.root.ok(f"hostname {names[0]}")
         user = cluster.login(USER)
         cluster.operator.ok(f"zg user set-unix-user {USER} {USER}:{user.user_id}")
         user.ok("zg slurm ~/slurm")

@@ -16,6 +16,8 @@ If Ziggurat may differ, one of these follows:
     what it prints with Ziggurat
 
 A refused case must fail with an error that contains WORD.
+
+The cases of nodes.cases run on a cluster of two nodes, and all others on a cluster of one.
 """
 
 import re
@@ -49,6 +51,10 @@ class Case:
     words: str | None
     own_answer: str | None
 
+    @property
+    def nodes(self):
+        return clusters.TWO_NODES if self.path.stem == "nodes" else clusters.ONE_NODE
+
     def run(self, user):
         enter = f"export CASE={self.name}; mkdir -p ~/cases/$CASE; cd ~/cases/$CASE\n"
         return user.run(enter + WORDS + self.script)
@@ -64,17 +70,30 @@ CASES = [
     for path in sorted(HERE.glob("*.cases"))
     for match in CASE.finditer(path.read_text())
 ]
-each_case = pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
+# pytest replaces a cluster whenever `nodes` changes.
+CASES.sort(key=lambda case: case.nodes)
+each_case = pytest.mark.parametrize(
+    "nodes, case",
+    [pytest.param(case.nodes, case, id=case.name) for case in CASES],
+    indirect=["nodes"],
+    scope="module",
+)
+
+
+@pytest.fixture(scope="module")
+def nodes(request):
+    return request.param
 
 
 @contextmanager
-def outcomes(request, cluster):
-    """Starts the selected cases of a fixture, and yields their futures by name.
+def outcomes(request, nodes, cluster):
+    """Starts the selected cases of a fixture for these nodes, and yields their futures by name.
 
     Most cases mainly wait, so several run at once.
     """
     tests = [test for test in request.session.items if request.fixturename in test.fixturenames]
-    cases = [test.callspec.params["case"] for test in tests]
+    selected = [test.callspec.params["case"] for test in tests]
+    cases = [case for case in selected if case.nodes == nodes]
     # These need the whole node or all its GPUs, or look at the whole queue.
     alone = [case for case in cases if case.name.startswith("alone-")]
     together = [case for case in cases if case not in alone]
@@ -94,14 +113,14 @@ def outcomes(request, cluster):
 
 
 @pytest.fixture(scope="module")
-def outcomes_of_ziggurat(request, programs):
-    with outcomes(request, clusters.ziggurat(programs)) as futures:
+def outcomes_of_ziggurat(request, programs, nodes):
+    with outcomes(request, nodes, clusters.ziggurat(programs, nodes)) as futures:
         yield futures
 
 
 @pytest.fixture(scope="module")
-def outcomes_of_slurm(request):
-    with outcomes(request, clusters.real_slurm()) as futures:
+def outcomes_of_slurm(request, nodes):
+    with outcomes(request, nodes, clusters.real_slurm(names=nodes)) as futures:
         yield futures
 
 

@@ -36,9 +36,33 @@ notice() { grep -o '\*\*\* JOB.*' "$1" | sed -E "s/ AT [^ ]+//; s/JOB $j /JOB J 
 # A script for steps, which prints how many of its kind run at the same time.
 counter() { echo 'touch at.$$; sleep 1; ls at.* | wc -l; sleep 1; rm at.$$' > count.sh; }
 
+# Makes ./show, which prints the variables SLURM_$1, SLURM_$2... on one line. It expands node lists.
+reporter() {
+  cat > show <<'.'
+#!/bin/bash
+for name; do
+  variable=SLURM_$name; value=${!variable-unset}
+  [[ $name = *NODELIST ]] && value=$(scontrol show hostnames "$value" | paste -sd,)
+  line+=" $name=$value"
+done
+echo "$SLURMD_NODENAME$line"
+.
+  chmod +x show
+}
+
+# Makes ./where, which runs a step with the given options and prints the node of each task by rank.
+locator() {
+  cat > where <<'.'
+#!/bin/bash
+set -o pipefail
+echo srun "$@" = $(srun -l "$@" printenv SLURMD_NODENAME 2>> where.err | sort -n | sed 's/.*: //' || echo failed)
+.
+  chmod +x where
+}
+
 # Builds ./hello, in which each MPI rank prints its number and the sum of all.
 hello() {
-  mpicc -o hello -x c - <<'.'
+  "mpicc.${1-openmpi}" -o hello -x c - <<'.'
 #include <mpi.h>
 #include <stdio.h>
 int main() {

@@ -216,10 +216,9 @@ fn variables() {
     ];
     let mut grep = Command::new("grep");
     grep.args([
-        "-rhoE",
+        "-roE",
         "--include=*.rs",
         "--include=*.py",
-        "--exclude=variables.rs",
         "--exclude-dir=tests",
         "--exclude-dir=xtask",
         "\"ZG_[A-Z_]+",
@@ -231,7 +230,8 @@ fn variables() {
     let found = String::from_utf8_lossy(&found.stdout);
     let used: BTreeSet<&str> = found
         .lines()
-        .map(|name| &name[1..])
+        .filter(|line| !line.starts_with("wire/src/variables.rs:"))
+        .filter_map(|line| Some(line.split_once('"')?.1))
         .filter(|name| !name.contains("_TEST_"))
         .collect();
     let listed = wire::variables::GROUPS

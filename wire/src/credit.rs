@@ -13,6 +13,9 @@ use crate::{AccountId, DecodeError, Duration, Instant, JobId, Reader, Record, Re
 
 /// The amount of work that may be prefetched behind each chunk that holds resources.
 pub const PREFETCH_TIME: Duration = Duration::from_millis(100);
+
+/// Younger runs are left out of `JobCredit::open_ended`, so that short ones do not change the credit.
+pub const OPEN_ENDED_AGE_MIN: Duration = Duration::from_secs(5);
 /// Maximum number of prefetched chunks of a job on one worker, however short they are.
 pub const PREFETCHED_MAX: u64 = 4096;
 /// Maximum of `Credit::chunks`. Far from the limit of unconfirmed results, the credit does not
@@ -171,6 +174,9 @@ pub struct JobCredit {
     /// Number of its runs whose time limit cannot be extended.
     #[bilrost(11)]
     pub backfilled: u32,
+    /// The starts of its runs whose ends are unknown, from the age `OPEN_ENDED_AGE_MIN` on.
+    #[bilrost(tag(12), encoding(packed))]
+    pub open_ended: Vec<Instant>,
 }
 
 /// What one chunk of a job holds on a particular worker.
@@ -352,7 +358,10 @@ impl<'a> CreditReport<'a> {
 
         let times = credit.jobs.iter_mut().flat_map(|job| {
             let starts = job.preemptible.iter_mut().map(|run| &mut run.started_at);
-            starts.chain(&mut job.ends_at).chain(&mut job.queued_at)
+            starts
+                .chain(&mut job.open_ended)
+                .chain(&mut job.ends_at)
+                .chain(&mut job.queued_at)
         });
         for time in times.chain(&mut credit.ends_at) {
             *time = now + time.since(self.clock) - self.clock.since(*time);

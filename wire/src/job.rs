@@ -23,8 +23,8 @@ pub use checkup::{CHECKUP_CREATED, CHECKUP_INPUT, CHECKUP_INPUT_LENGTH};
 pub use fit::{COPY_HINT, JobDemand, JobShape, Misfit, WAIT_HINT, WorkerFacts, WorkerKind};
 pub use naming::{ResultLayout, split_template};
 pub use placeholder::{
-    ChunkValues, PlaceholderError, PlaceholderValues, Substitute, Substitution, TemplateNames,
-    check_placeholders, chunk_id, expand, replace, shell_word,
+    ChunkHost, ChunkValues, PlaceholderError, PlaceholderValues, Substitute, Substitution,
+    TemplateNames, check_placeholders, chunk_id, expand, replace, shell_word,
 };
 pub use project::*;
 pub use rule::{SpecError, check_path};

@@ -26,6 +26,7 @@ mod encoding;
 mod error_code;
 pub mod event;
 pub mod explanation;
+pub mod gang;
 pub mod graph;
 mod header;
 pub mod health;

@@ -711,7 +711,7 @@ messages! {
         request: u64;
         boot: BootNonce;
         num_items: u32;
-    } body "`num_items` chunk items. Those in the state queued are to be started; all others are to be kept."
+    } body "`num_items` chunk items. Those in the state queued are to be started; all others are to be kept. Then the record `MemberReports`."
 
     /// Lists the leased chunks that a worker holds. It must kill its other leased runs.
     69 LeaseReply "lease_reply" from [Master] min 53 {
@@ -721,7 +721,7 @@ messages! {
         /// The chunks may run for this long after the request was sent.
         lease_ms: u64;
         num_items: u32;
-    } body "`num_items` chunk items."
+    } body "`num_items` chunk items, then the record `GangStates`."
 
     /// Reports what a worker's machine lacks, and which addresses it cannot reach. It is sent to each new leader, after each change, and every 10 s. There is no answer.
     70 WorkerSurvey "worker_survey" from [Worker] min 33 {
@@ -785,6 +785,12 @@ messages! {
         /// The packet is from the worker's end.
         is_from_worker: bool;
     } body "At most 64 KiB of the stream."
+
+    /// A gang of the worker has changed, so it should send a `lease_request` before its next heartbeat.
+    75 GangChanged "gang_changed" from [Master] min 33 {
+        /// Boot of the worker.
+        boot: BootNonce;
+    } body "None."
 }
 
 inbound! {
@@ -816,7 +822,7 @@ inbound! {
     /// The messages that a worker accepts.
     ToWorker Worker {
         WorkerRequest FileRequest Error NodeWelcome InventoryRequest Retract Kill ResultConfirmed LeaderHeartbeat
-        ReadOutput Answer RequeueChunk OpenStream SignalChunk LeaseReply
+        ReadOutput Answer RequeueChunk OpenStream SignalChunk LeaseReply GangChanged
     }
 }
 

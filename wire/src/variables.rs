@@ -31,6 +31,16 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("CUDA_VISIBLE_DEVICES", "Its GPUs, on a worker that has some: [indexes from 0, or UUIDs](../gpus.md#in-jobs)."),
         ("PORT", "The port of a reserved container."),
     ]),
+    ("Set for the members of a chunk with --nodes", &[
+        ("ZG_NODES", "The number of [members](../nodes.md)."),
+        ("ZG_NODE_RANK", "The number of this member, from 0."),
+        ("ZG_NODE_ADDRESS", "The IP address at which the others reach this member."),
+        ("ZG_HEAD_ADDRESS", "That of member 0."),
+        ("ZG_HEAD_PORT", "A free TCP port there."),
+        ("ZG_HOSTS", "The hosts of all members by rank, separated by spaces."),
+        ("ZG_HOSTFILE", "A file with these hosts, one on each line."),
+        ("ZG_ROSTER", "The ports and the secret of `zg on`. Only the process that serves it has this variable."),
+    ]),
     ("Read by zg and the Python package", &[
         ("ZG_CLUSTER", "The name or directory of the cluster to use."),
         ("ZG_ACCOUNT", "The ledger account that signs."),

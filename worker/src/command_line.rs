@@ -3,7 +3,8 @@
 //! The worker starts its own executable again for its helper processes: `zg-worker slot` runs
 //! programs in one slot, `zg-worker watch` is the watchdog of the mount, `zg-worker mount` and
 //! `zg-worker try-overlay` mount in namespaces, `zg-worker container` stands in for a container that
-//! runs in a Docker Engine, and `zg-worker transfer` is the program of transfers.
+//! runs in a Docker Engine, and `zg-worker transfer` is the program of transfers. `zg-worker member`
+//! is the agent of a member, in which this executable also serves as `zg on`.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -204,6 +205,8 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
         [word, path, source] if word == "mount" && source.to_str().is_some() => {
             subprocess::finish(mount_and_send(Path::new(path), &source.to_string_lossy()))
         }
+        [word, rest @ ..] if word == "member" => gang::agent::main(rest),
+        [word, rest @ ..] if word == "on" => gang::on::main(rest),
         [word, port] if word == "connect" => subprocess::finish(crate::port::connect(port)),
         [word, directory] if word == "try-overlay" => {
             subprocess::finish(sandbox::overlay::try_in(Path::new(directory)))

@@ -189,13 +189,19 @@ pub enum OutputScope {
     Inside,
     /// Also the files that it has written elsewhere in its view.
     AllFiles,
+    /// Also the links and directories there.
+    All,
 }
 
 impl OutputScope {
     fn includes(self, entry: &OutputEntry) -> bool {
         let is_file_elsewhere =
             entry.kind == wire::EntryKind::File && entry.name.starts_with(OUTSIDE_RESULTS);
-        !is_outside_result(&entry.name) || matches!(self, Self::AllFiles) && is_file_elsewhere
+        match self {
+            Self::Inside => !is_outside_result(&entry.name),
+            Self::AllFiles => !is_outside_result(&entry.name) || is_file_elsewhere,
+            Self::All => true,
+        }
     }
 }
 

@@ -486,6 +486,8 @@ impl Shell {
                 self.discard(&self.directory.job(job));
             }
             Action::Answered { request, answer } => self.inputs.on_answered(request, answer),
+            Action::BindPorts { job, chunk, cpus } => self.bind_ports(job, chunk, cpus),
+            Action::ClosePorts { job, chunk } => self.runs.close_ports(job, chunk),
             Action::Start {
                 slot,
                 run,
@@ -497,6 +499,7 @@ impl Shell {
                 cpus_milli,
                 gpus,
                 lease_end,
+                gang,
             } => {
                 let run = ChunkRun::new(run, self.details(job), chunk, attempt);
                 let run = ChunkRun {
@@ -504,6 +507,7 @@ impl Shell {
                     cpus_milli,
                     gpu_indexes: self.runs.environment.gpus.indexes(&gpus),
                     gpus,
+                    roster: gang.map(|gang| Arc::new(gang::Roster::new(&gang, &run.job.spec))),
                     ..run
                 };
                 self.start(slot, run, cpus, lease_end);
@@ -525,7 +529,7 @@ impl Shell {
                 run,
                 number,
                 target,
-            } => self.runs.slots.at(slot).signal(run, number, target),
+            } => self.signal(slot, run, number, target),
             Action::Terminate { slot, run, reason } => {
                 self.cancel_staging(slot, libc::SIGTERM);
                 self.runs
@@ -548,6 +552,12 @@ impl Shell {
             }
             Action::StopCollecting { slot, run } => self.runs.slots.at(slot).stop_pack(run),
             Action::Upload { job: _, run } => self.outputs.upload(run),
+            Action::Merge {
+                job: _,
+                run,
+                ends,
+                is_success,
+            } => self.outputs.merge(run, ends, is_success),
             Action::Release { run } => self.release_outputs(run),
             Action::OpenStream(request) => return self.open_stream(*request),
             Action::SendOutput {
@@ -577,6 +587,18 @@ impl Shell {
             }
         }
         Ok(())
+    }
+
+    fn bind_ports(&mut self, job: JobId, chunk: u32, cpus: u32) {
+        let bound = self.runs.bind_ports(&self.details(job), chunk, cpus);
+        let address = bound
+            .inspect_err(|error| tracing::warn!(%error, "cannot bind the ports of a member"))
+            .ok();
+        self.pending.push_back(Pending::Event(Event::PortsBound {
+            job,
+            chunk,
+            address,
+        }));
     }
 
     fn connect_master(&mut self, address: MasterAddress) {

@@ -234,6 +234,7 @@ mod tests {
             attempt: 1,
             failures: 0,
             stops: 0,
+            members: Vec::new(),
             node: None,
             started_at: None,
             finished_at: None,

@@ -83,6 +83,7 @@ fn replace_command(draft: &mut JobDraft, mut command: Vec<Vec<u8>>) {
     spec.command.arguments = command;
     spec.command.is_shell = false;
     spec.command.is_noop = false;
+    spec.command.is_on_each = false;
     spec.project.program = None;
     spec.inputs.program = None;
 

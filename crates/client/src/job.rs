@@ -268,7 +268,9 @@ impl Connection {
                 pools,
             };
             let connected = || workers.iter().map(|(node, kind)| node.facts(kind, now));
-            if demand.refusal(connected()).is_none() {
+            let fitting = connected().filter(|worker| demand.fits(*worker)).count();
+            let too_few = demand.lack_of_workers(fitting);
+            if demand.refusal(connected()).is_none() && too_few.is_none() {
                 continue;
             }
 
@@ -278,9 +280,9 @@ impl Connection {
                 .filter(|it| it.counts(demand.shape))
                 .map(|it| (it.kind(), it))
                 .collect();
-            if let Some(why) =
-                demand.refusal(connected().chain(planned.iter().map(|(kind, it)| it.facts(kind))))
-            {
+            let planned = planned.iter().map(|(kind, it)| it.facts(kind));
+            let too_few = too_few.filter(|_| !planned.clone().any(|it| demand.fits(it)));
+            if let Some(why) = demand.refusal(connected().chain(planned)).or(too_few) {
                 return Err(ClientError::Refused {
                     code: ErrorCode::Impossible,
                     detail: format!("{why}{WAIT_HINT}"),

@@ -232,7 +232,7 @@ pub struct JobRequest {
     /// minus 1), %{CPUS}, %{GPUS} (their indexes on the machine), %{NODE} (the name of the worker),
     /// and %{CHUNK_ID}, a number that no other job or chunk has. %{CHUNK:4} is padded with zeros to
     /// four digits, and %% is a percent sign. A variable with %{RESTARTS} is not set in the first
-    /// attempt.
+    /// attempt. With --nodes, %{HOST} is the member, and %{HOSTS} and %{HOST_CPUS} describe all.
     #[arg(long, value_name = "NAME=VALUE", help_heading = COMMAND)]
     #[serde(with = "value::variables")]
     #[schemars(with = "BTreeMap<String, Text>")]
@@ -366,6 +366,16 @@ pub struct JobRequest {
     /// and uses no retry.
     #[arg(long, help_heading = WHERE)]
     pub preemptible: bool,
+    /// Give each chunk this many workers at once, for MPI and the like
+    ///
+    /// The chunk has a member on each, with the job's --cpus, --mem and --gpus. Member 0 runs the
+    /// command, and reaches the others with `mpirun` or `zg on`. Members see the files that the
+    /// others write only with --cwd.
+    #[arg(long, value_name = "N", help_heading = WHERE)]
+    pub nodes: Option<Count>,
+    /// Run the command on all members of --nodes; all must succeed
+    #[arg(long, help_heading = WHERE)]
+    pub on_each: bool,
 
     /// Directory on the worker's machine to run in [default: a new one for each chunk]
     ///

@@ -231,6 +231,8 @@ pub fn chunk(array: &ArraySpec, chunk: &ChunkRecord, outputs: Option<&[OutputEnt
             .map(|mark| mark.is_reused),
         signal: result.and_then(|result| result.signal),
         node: chunk.node.and_then(node_id),
+        members: (!chunk.members.is_empty())
+            .then(|| chunk.members.iter().copied().filter_map(node_id).collect()),
         executor: result.map(|result| result.executor.word()),
         // A container is isolated by its runtime, not by the sandbox.
         sandbox: result
@@ -618,6 +620,7 @@ mod tests {
             attempt: 1,
             failures: 0,
             stops: 0,
+            members: Vec::new(),
             node: Some(node),
             started_at: result.started_at,
             finished_at: result.finished_at(),
@@ -666,6 +669,7 @@ mod tests {
             attempt: 1,
             failures: 0,
             stops: 0,
+            members: Vec::new(),
             node: None,
             started_at: None,
             finished_at: None,

@@ -36,8 +36,8 @@ pub use put::{
 };
 pub use quota::Quota;
 pub use receipt::{
-    SealedRange, bulk_address, gateway_key, load_receipt_key, new_receipt_key, receipt,
-    save_receipt_key, seal, seal_key, verify_bulk_token, verify_receipt,
+    SealedRange, bulk_address, gang_secret, gateway_key, load_receipt_key, new_receipt_key,
+    receipt, save_receipt_key, seal, seal_key, verify_bulk_token, verify_receipt,
 };
 pub use serve::{Ask, AskRange, ServeRefusal, Served};
 pub use store::{

@@ -72,6 +72,17 @@ pub fn seal_key(key: &[u8; 32]) -> Hash {
     )
 }
 
+/// Derives the secret of a gang. The log has only the nonces of its members, and a storage node has
+/// only the key.
+pub fn gang_secret(key: &[u8; 32], nonces: impl Iterator<Item = Hash>) -> Hash {
+    let mut hasher = blake3::Hasher::new_keyed(key);
+    hasher.update(b"gang");
+    for nonce in nonces {
+        hasher.update(&nonce.0);
+    }
+    Hash(*hasher.finalize().as_bytes())
+}
+
 /// Derives the secret key of the gateways' ledger account, so that masters can give it to a gateway
 /// that joins.
 pub fn gateway_key(key: &[u8; 32]) -> Hash {

@@ -6,6 +6,7 @@
 //! set up by 0.1.0, whose nodes and clients can read only one.
 
 use std::cell::OnceCell;
+use std::ffi::CStr;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use wire::limit::NAME_SIZE_MAX;
@@ -57,6 +58,20 @@ impl<'a> Announcer<'a> {
         }
     }
 
+    /// The address of that host. A machine often resolves its own name to a loopback address.
+    pub fn ip(&self) -> IpAddr {
+        let host = self.host();
+        if let Some(ip) = loopback_ip(host).or(host.parse().ok()) {
+            return ip;
+        }
+
+        let resolved = resolve(host).into_iter().flatten();
+        let found = resolved
+            .filter(|ip| !ip.is_loopback())
+            .min_by_key(IpAddr::is_ipv6);
+        found.unwrap_or_else(|| own_address(&self.masters))
+    }
+
     /// The host at which most other machines reach this one.
     pub fn host(&self) -> &str {
         self.address.unwrap_or_else(|| {
@@ -97,6 +112,14 @@ pub fn parse_host(text: &str) -> Result<String, String> {
         Err(_) if is_name => Ok(host.to_owned()),
         Err(_) => Err("expected a host name or an IP address, without a port".into()),
     }
+}
+
+/// True for a name that `/etc/hosts` can give to another machine.
+pub fn is_plain_host_name(name: &str) -> bool {
+    parse_host(name).is_ok()
+        && is_host_name(name)
+        && name.parse::<IpAddr>().is_err()
+        && name != "localhost"
 }
 
 /// The address of a host that only this machine can reach.
@@ -149,6 +172,29 @@ fn source_towards(target: IpAddr) -> Option<IpAddr> {
 /// The addresses at which other machines may reach this one: those of IPv4 first, and among them
 /// those of interfaces with a link.
 fn interface_addresses() -> Vec<IpAddr> {
+    let mut found = interfaces();
+    found.retain(|interface| match interface.ip {
+        IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
+        IpAddr::V6(ip) => !ip.is_loopback() && !ip.is_unicast_link_local(),
+    });
+    found.sort_by_key(|interface| (interface.ip.is_ipv6(), !interface.has_link));
+    found.into_iter().map(|interface| interface.ip).collect()
+}
+
+/// The name of the network interface that has this address.
+pub fn interface_with(ip: IpAddr) -> Option<String> {
+    let found = interfaces().into_iter().find(|it| it.ip == ip);
+    found.map(|interface| interface.name)
+}
+
+/// An address of a network interface that is up.
+struct Interface {
+    name: String,
+    ip: IpAddr,
+    has_link: bool,
+}
+
+fn interfaces() -> Vec<Interface> {
     let mut found = Vec::new();
     let mut list = std::ptr::null_mut();
     // SAFETY: the list is read only between the two calls.
@@ -159,18 +205,16 @@ fn interface_addresses() -> Vec<IpAddr> {
         for interface in std::iter::successors(list.as_ref(), |it| it.ifa_next.as_ref()) {
             let has_flag = |flag: libc::c_int| interface.ifa_flags & flag as libc::c_uint != 0;
             if let Some(ip) = ip_of(interface.ifa_addr).filter(|_| has_flag(libc::IFF_UP)) {
-                found.push((ip, has_flag(libc::IFF_RUNNING)));
+                found.push(Interface {
+                    name: CStr::from_ptr(interface.ifa_name).to_string_lossy().into(),
+                    ip,
+                    has_link: has_flag(libc::IFF_RUNNING),
+                });
             }
         }
         libc::freeifaddrs(list);
     }
-
-    found.retain(|(ip, _)| match ip {
-        IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
-        IpAddr::V6(ip) => !ip.is_loopback() && !ip.is_unicast_link_local(),
-    });
-    found.sort_by_key(|(ip, has_link)| (ip.is_ipv6(), !has_link));
-    found.into_iter().map(|(ip, _)| ip).collect()
+    found
 }
 
 /// # Safety

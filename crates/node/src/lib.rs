@@ -55,7 +55,7 @@ mod zap;
 use libsodium_sys as _;
 
 pub use address::{HostAddress, PlainToken, TokenCheck, bracketed, with_host, with_token};
-pub use announce::{Announcer, is_loopback, parse_host};
+pub use announce::{Announcer, interface_with, is_loopback, is_plain_host_name, parse_host};
 pub use bell::Bell;
 pub use certificate::{Certificate, CertificateError};
 pub use channel::{Inbox, Outbox};

@@ -118,6 +118,9 @@ pub struct PackOrder {
     /// True if a small pack may be sent in the report, instead of being written to `pack`.
     #[bilrost(20)]
     pub may_send: bool,
+    /// True for a member of a gang. Another member may have the files that a pattern asks for.
+    #[bilrost(21)]
+    pub is_partial: bool,
 }
 
 /// What the slot process opens for the packer. No program can change any of these paths.

@@ -523,7 +523,7 @@ impl SlotProcess {
                     .as_ref()
                     .filter(|_| self.is_running(run))
                     .map(|running| running.main);
-                if let Some((main, signal)) = main.zip(Signal::from_named_raw(number.into())) {
+                if let Some((main, signal)) = main.zip(tree::signal_of(number)) {
                     tree::signal(&tree::targets(main, target), signal);
                 }
             }

@@ -113,6 +113,16 @@ fn is_in_overlay(path: &Path) -> bool {
     rustix::fs::statfs(path).is_ok_and(|found| found.f_type == libc::OVERLAYFS_SUPER_MAGIC)
 }
 
+/// The signal with this number, which may be a real-time signal.
+pub(crate) fn signal_of(number: u8) -> Option<Signal> {
+    let number = i32::from(number);
+    if (libc::SIGRTMIN()..=libc::SIGRTMAX()).contains(&number) {
+        // SAFETY: the C library has not reserved the signals in this range.
+        return Some(unsafe { Signal::from_raw_unchecked(number) });
+    }
+    Signal::from_named_raw(number)
+}
+
 /// The processes that `target` names, if `main` is the program of a run.
 pub(crate) fn targets(main: pid_t, target: wire::SignalTarget) -> ProcessTree {
     let mut program = ProcessTree::from([(main, own_pid())]);

@@ -185,6 +185,9 @@ pub struct StartProgram {
     /// worker offers.
     #[bilrost(38)]
     pub shown_memory: u64,
+    /// Addresses and their names, which replace those of the machine in the sandbox's `/etc/hosts`.
+    #[bilrost(39)]
+    pub hosts: Vec<(String, String)>,
 }
 
 /// The standard streams of a program that lead to the worker. It gets their other ends with the
@@ -470,6 +473,7 @@ mod tests {
         StartProgram {
             run: 7,
             connected: Connected::Pipes,
+            hosts: vec![("10.0.0.1".into(), "w1".into())],
             shown_memory: 1 << 30,
             denied_devices: vec![string(b"/dev/nvidia1")],
             program: string(b"/bin/echo"),
@@ -567,6 +571,7 @@ mod tests {
                 size_max: 9,
                 free_bytes_min: 7,
                 may_send: true,
+                is_partial: true,
             }),
             SlotCommand::StopPack { number: 3 },
             SlotCommand::Signal {

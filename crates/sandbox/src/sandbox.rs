@@ -11,6 +11,7 @@
 //! /proc, /dev/shm, /dev/pts, /run/lock   private to the sandbox
 //! /sys/fs/cgroup   only the slot's own control group (`group/shown.rs`)
 //! /etc/passwd, /etc/group   with an entry for the user, if the machine has none
+//! /etc/hosts   with the workers of the chunk, if it has members or is a job of Slurm
 //! /.host       the machine's root directory, hidden below another one; only the slot process has it open
 //! ```
 //!
@@ -31,6 +32,7 @@
 //! only their own id. Programs must not keep these privileges: with `CAP_SYS_ADMIN` they could
 //! uncover `/.host`.
 
+mod hosts;
 mod machine;
 mod shown;
 
@@ -155,6 +157,7 @@ struct SandboxMounts {
     host_tmp: bool,
     shown: Vec<ShownDirectory>,
     denied_devices: Vec<CString>,
+    hosts: Vec<(String, String)>,
     /// `StartProgram::changes`, or 0 without inputs. An overlay must be mounted again after the
     /// worker has changed the slot's directory below it.
     changes: u64,
@@ -399,6 +402,7 @@ impl Sandbox {
             host_tmp: start.host_tmp,
             shown: start.shown.clone(),
             denied_devices: start.denied_devices.clone(),
+            hosts: start.hosts.clone(),
             changes: if start.inputs.is_none() {
                 0
             } else {
@@ -427,6 +431,7 @@ impl Sandbox {
     }
 
     fn show(&mut self, mounts: &SandboxMounts, user: Option<&Credentials>) -> io::Result<()> {
+        self.show_hosts(&mounts.hosts)?;
         for device in &mounts.denied_devices {
             self.deny_device(as_path(device.to_bytes()))?;
         }
@@ -508,6 +513,10 @@ impl Sandbox {
 
     /// True if the directories of the job are still at their paths.
     fn has_all_mounts(&self) -> bool {
+        // The machine's `/etc/hosts` may have changed since it was copied.
+        if !self.mounts.hosts.is_empty() {
+            return false;
+        }
         if self.mounts.shown.is_empty() {
             return true;
         }

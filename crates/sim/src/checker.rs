@@ -4,12 +4,14 @@
 //! keep their own copy of the replicated state (`history`). They check acknowledgements to clients
 //! (`acknowledgements`) and chunk records (`records`). They also check that nothing is acknowledged
 //! before it is durable (`durable`), each epoch has one primary (`epochs`), no chunk runs again
-//! unnecessarily (`rerun`) or twice on the same paths (`leases`), work is paid for exactly (`metering`), and the scheduler keeps its
+//! unnecessarily (`rerun`) or twice on the same paths (`leases`), no member outlives its attempt
+//! (`gangs`), work is paid for exactly (`metering`), and the scheduler keeps its
 //! promises (`overcommit`, `reserved`, `waiting`).
 
 mod acknowledgements;
 mod durable;
 mod epochs;
+mod gangs;
 mod history;
 mod leases;
 mod metering;

@@ -133,6 +133,18 @@ pub enum Ending {
     Killed,
 }
 
+/// The exit code of member 0 if another member has ended before it, as with `mpirun`.
+pub const EXIT_CODE_PEER_GONE: u8 = 9;
+
+/// The place of a run in its gang.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SimMember {
+    /// The same for all members of a gang.
+    pub secret: wire::Hash,
+    pub rank: u32,
+    pub width: usize,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RunEntry {
     pub host: Host,
@@ -143,6 +155,7 @@ pub struct RunEntry {
     pub shown_job: JobId,
     pub chunk: u32,
     pub attempt: u32,
+    pub member: Option<SimMember>,
     pub started_at: Instant,
     pub ended: Option<(Instant, Ending)>,
 }
@@ -163,6 +176,15 @@ pub struct RunJournal {
 }
 
 impl RunJournal {
+    /// The members that have started in the gang of this run, including itself.
+    pub fn gang_of(&self, run: &RunEntry) -> Vec<&RunEntry> {
+        let secret = |run: &RunEntry| run.member.map(|member| member.secret);
+        let of_chunk = self.of_chunk(run.job, run.chunk);
+        of_chunk
+            .filter(|other| other.member.is_some() && secret(other) == secret(run))
+            .collect()
+    }
+
     /// Checks that all workers see the same answers.
     pub fn see_answers(&mut self, job: JobId, seen: &[FileId]) {
         let known = self.answers.entry(job).or_default();

@@ -7,6 +7,7 @@ mod deletion;
 mod disks;
 mod durability;
 mod fairness;
+mod gangs;
 mod leases;
 mod masters;
 mod needless_reruns;

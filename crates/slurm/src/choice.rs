@@ -117,7 +117,11 @@ impl Choice {
     ) -> Result<Vec<Row>, Failure> {
         let nodes = self.nodelist.as_deref().map(hosts).transpose()?;
         let mut rows = read(connection, jobs, filter)?;
-        rows.retain(|row| nodes.as_ref().is_none_or(|nodes| nodes.contains(&row.node)));
+        rows.retain(|row| {
+            nodes
+                .as_ref()
+                .is_none_or(|nodes| row.nodes.iter().any(|it| nodes.contains(it)))
+        });
         Ok(rows)
     }
 

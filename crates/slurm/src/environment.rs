@@ -37,7 +37,9 @@ pub fn inherited(export: &str) -> Vec<OsString> {
         // not set itself.
         let is_kept = |name: &str| match name {
             "TMPDIR" => !is_temporary_directory_of_chunk(),
-            _ => name != "SLURM_RESTART_COUNT" && !is_own_variable(name),
+            _ => {
+                !["SLURM_RESTART_COUNT", "SLURM_JOB_GPUS"].contains(&name) && !is_own_variable(name)
+            }
         };
         let all = std::env::vars_os().filter(|(name, _)| is_kept(&name.to_string_lossy()));
         variables.extend(all.map(|(name, value)| [name, value].join("=".as_ref())));
@@ -72,4 +74,15 @@ pub fn named_exports(export: &str) -> impl Iterator<Item = (&str, OsString)> {
         Some((name, value)) => Some((name, value.into())),
         None => Some((item, std::env::var_os(item)?)),
     })
+}
+
+/// A variable of this process, unless it is empty.
+pub fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// The positive number in a variable, or after its last colon.
+pub fn number(name: &str) -> Option<u32> {
+    let number = variable(name)?.rsplit(':').next()?.parse().ok();
+    number.filter(|number| *number > 0)
 }

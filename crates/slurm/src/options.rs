@@ -50,8 +50,6 @@ use Takes::{Maybe, Nothing, Value};
 /// Other names that scripts use, each with its option.
 const ALIASES: [(&str, &str); 2] = [("job", "job-name"), ("tasks-per-node", "ntasks-per-node")];
 
-const ONE_NODE: &str = "a job runs on one node";
-
 #[rustfmt::skip]
 pub const OPTIONS: &[SlurmOption] = &[
     option("account", 'A', Value, Met),
@@ -64,6 +62,7 @@ pub const OPTIONS: &[SlurmOption] = &[
     option("cpus-per-gpu", ' ', Value, Met),
     option("cpus-per-task", 'c', Value, Met),
     option("dependency", 'd', Value, Met),
+    option("distribution", 'm', Value, Met),
     option("error", 'e', Value, Met),
     option("exact", ' ', Nothing, Met),
     option("exclude", 'x', Value, Met),
@@ -101,10 +100,12 @@ pub const OPTIONS: &[SlurmOption] = &[
     option("partition", 'p', Value, Met),
     option("qos", 'q', Value, Met),
     option("quiet", 'Q', Nothing, Met),
+    option("relative", 'r', Value, Met),
     option("requeue", ' ', Nothing, Met),
     option("signal", ' ', Value, Met),
     option("test-only", ' ', Nothing, Met),
     option("time", 't', Value, Met),
+    option("wait-all-nodes", ' ', Value, Met),
     option("wait", 'W', Maybe, Met),
     option("wrap", ' ', Value, Met),
 
@@ -114,7 +115,6 @@ pub const OPTIONS: &[SlurmOption] = &[
     option("cpu-bind", ' ', Value, Hint),
     option("cpu-freq", ' ', Value, Hint),
     option("delay-boot", ' ', Value, Hint),
-    option("distribution", 'm', Value, Hint),
     option("gpu-bind", ' ', Value, Hint),
     option("gres-flags", ' ', Value, Hint),
     option("hint", ' ', Value, Hint),
@@ -304,24 +304,6 @@ pub fn count(matches: &ArgMatches, option: &str) -> Result<Option<u32>, Failure>
     number.ok_or_else(wrong).map(Some)
 }
 
-/// Fails if the job needs several nodes.
-pub fn check_nodes(matches: &ArgMatches) -> Result<(), Failure> {
-    if let (Some(tasks), Some(each)) = (
-        count(matches, "ntasks")?,
-        count(matches, "ntasks-per-node")?,
-    ) && tasks > each
-    {
-        return Err(Failure::usage(format!(
-            "--ntasks {tasks} with --ntasks-per-node {each}: {ONE_NODE}"
-        )));
-    }
-    match count(matches, "nodes")? {
-        None | Some(1) => Ok(()),
-        Some(nodes) => Err(Failure::usage(format!("--nodes {nodes}: {ONE_NODE}"))
-            .hint("Use an array: --array 1-4")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -355,7 +337,6 @@ mod tests {
         );
         assert!(refused("--nonsense run.sh").contains("--nonsense"));
         assert!(parse("sbatch", words("--gres=gpu:1 --partition=gpu run.sh")).is_ok());
-        assert!(check_nodes(&parse("srun", words("-N 2 hostname")).unwrap()).is_err());
     }
 
     #[test]

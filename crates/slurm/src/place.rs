@@ -10,8 +10,9 @@ use wire::resources::{NamedAmounts, WHOLE, thousandths_text};
 
 use crate::options::text;
 
-/// A request with only these options. `tasks` is the number of the job's tasks.
-pub fn request(matches: &ArgMatches, tasks: u32) -> Result<JobRequest, Failure> {
+/// A request with only these options. Its amounts are those of one of `nodes` nodes, which has `tasks`
+/// tasks.
+pub fn request(matches: &ArgMatches, tasks: u32, nodes: u32) -> Result<JobRequest, Failure> {
     let items = |option| {
         let value = text(matches, option)
             .filter(|value| !value.eq_ignore_ascii_case("none"))
@@ -33,6 +34,9 @@ pub fn request(matches: &ArgMatches, tasks: u32) -> Result<JobRequest, Failure> 
         for item in items(option) {
             add_gres(&mut request, &format!("gpu:{item}"), times).map_err(wrong(option))?;
         }
+        if let Some(gpus) = request.gpus.as_mut().filter(|_| option == "gpus") {
+            gpus.0 = (gpus.0 / WHOLE).div_ceil(nodes.into()) * WHOLE;
+        }
     }
     items("gres")
         .try_for_each(|item| add_gres(&mut request, item, 1))
@@ -41,11 +45,11 @@ pub fn request(matches: &ArgMatches, tasks: u32) -> Result<JobRequest, Failure> 
     for item in items("licenses") {
         let (name, count) = item.split_once([':', '*']).unwrap_or((item, "1"));
         let name = name.split_once('@').map_or(name, |(name, _server)| name);
-        request.resource.push(
-            format!("{name}={count}")
-                .parse()
-                .map_err(wrong("licenses"))?,
-        );
+        let mut license: PoolAmount = format!("{name}={count}")
+            .parse()
+            .map_err(wrong("licenses"))?;
+        license.amount = license.amount.div_ceil(nodes.into());
+        request.resource.push(license);
     }
     for item in items("constraint") {
         request
@@ -202,7 +206,7 @@ mod tests {
     fn options(words: &str) -> String {
         let matches =
             parse("sbatch", words.split(' ').map(Into::into).collect()).expect("the options exist");
-        request(&matches, 3).map_or("refused".into(), |request| {
+        request(&matches, 3, 1).map_or("refused".into(), |request| {
             serde_json::Value::from(request.to_json()).to_string()
         })
     }

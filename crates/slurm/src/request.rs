@@ -15,13 +15,16 @@ use client::request::{
     Text, Umask, Variable,
 };
 use submit::local::umask;
+use wire::gang::counts_text;
 use wire::job::EarlySignal;
 use wire::resources::WHOLE;
 use wire::{ArraySpec, DependencyKind, ErrorCode, SignalTarget};
 
 use crate::environment::{exports_all, inherited};
 use crate::id::{self, SlurmId};
-use crate::options::{check_nodes, count, is_given, text};
+use crate::layout::{JobLayout, is_cyclic};
+use crate::mpi::without_guards;
+use crate::options::{count, is_given, text};
 use crate::time::{next_moment, time_limit};
 use crate::{CLUSTER, PARTITION, QOS, pattern, place, user_name};
 
@@ -51,16 +54,20 @@ pub fn request(
     name: &str,
     streams: &DefaultStreams,
 ) -> Result<JobRequest, Failure> {
-    check_nodes(matches)?;
+    if is_given(matches, "relative") {
+        return Err(usage("relative", "it is for a step inside a job".into()));
+    }
+    let layout = JobLayout::of(matches)?;
+    let tasks = layout.tasks_per_node()[0];
     let here = current_directory()?;
     let directory =
         text(matches, "chdir").map_or_else(|| here.clone(), |directory| here.join(directory));
     let name = text(matches, "job-name").unwrap_or(name).to_owned();
 
     let array = text(matches, "array").map(array).transpose()?;
-    let places = place::request(matches, tasks(matches)?.unwrap_or(1))?;
+    let places = place::request(matches, tasks, layout.nodes)?;
     let gpus = places.gpus.map_or(0, |gpus| gpus.0 / WHOLE);
-    let (cpus, mem) = resources(matches, gpus)?;
+    let (cpus, mem) = resources(matches, tasks, gpus)?;
     // Zero means all memory of the node. A chunk without a limit has that if it runs alone.
     let has_all_memory =
         [memory(matches, "mem")?, memory(matches, "mem-per-cpu")?].contains(&Some(0));
@@ -96,9 +103,13 @@ pub fn request(
         hold: matches.get_flag("hold"),
         cpus: Some(Cpus(cpus.saturating_mul(1_000))),
         cwd: Some(escaped(&directory).into()),
-        env: inherited(export).into_iter().map(Variable::from).collect(),
+        env: without_guards(inherited(export))
+            .into_iter()
+            .map(Variable::from)
+            .collect(),
         exclusive: places.exclusive || has_all_memory,
         host_tmp: true,
+        nodes: (1 < layout.nodes).then_some(Count(layout.nodes)),
         name: Some(name.clone().into()),
         mem: mem
             .map(MemoryLimit::new)
@@ -113,7 +124,7 @@ pub fn request(
         array: array.map(Array),
         ..places
     };
-    set_variables(&mut request, matches, name, &here)?;
+    set_variables(&mut request, matches, &layout, name, &here)?;
     Ok(request)
 }
 
@@ -180,9 +191,8 @@ pub fn appends(open_mode: Option<&str>) -> bool {
     open_mode.is_some_and(|mode| mode.starts_with('a'))
 }
 
-/// The CPUs of the job, and its memory in bytes.
-fn resources(matches: &ArgMatches, gpus: u64) -> Result<(u32, Option<u64>), Failure> {
-    let tasks = tasks(matches)?.unwrap_or(1);
+/// The CPUs of a node with so many tasks and GPUs, and its memory in bytes.
+fn resources(matches: &ArgMatches, tasks: u32, gpus: u64) -> Result<(u32, Option<u64>), Failure> {
     let per_task = count(matches, "cpus-per-task")?;
     let per_gpu = count(matches, "cpus-per-gpu")?;
     if per_gpu.is_some() && per_task.is_some() {
@@ -230,11 +240,12 @@ fn resources(matches: &ArgMatches, gpus: u64) -> Result<(u32, Option<u64>), Fail
 fn set_variables(
     request: &mut JobRequest,
     matches: &ArgMatches,
+    layout: &JobLayout,
     name: String,
     here: &Path,
 ) -> Result<(), Failure> {
     let mut variables = submission_variables(matches, name, here);
-    variables.extend(resource_variables(request, matches)?);
+    variables.extend(resource_variables(request, matches, layout)?);
     if let Some(Array(array)) = &request.array {
         variables.extend(array_variables(array));
     }
@@ -245,12 +256,9 @@ fn set_variables(
     }
 
     let id = id::pattern(request.array.as_ref().map(|array| &array.0), 0);
-    // With `--mem=0`, the chunk holds more CPUs than the job has asked for.
-    let cpus = match request.cpus {
-        Some(Cpus(milli)) if !matches.contains_id("exclusive") => (milli / 1_000).to_string(),
-        Some(_) | None => "%{CPUS}".into(),
-    };
-    for (name, value) in chunk_variables(&id, &cpus, request.array.is_some()) {
+    let mut of_chunk = chunk_variables(&id, request.array.is_some());
+    of_chunk.extend(cpu_variables(request, matches, layout)?);
+    for (name, value) in of_chunk {
         request.chunk_env.push(format!("{name}={value}").into());
     }
     if request.gpus.is_some() {
@@ -259,6 +267,34 @@ fn set_variables(
             .push("SLURM_JOB_GPUS=%{GPUS}".to_owned().into());
     }
     Ok(())
+}
+
+/// The CPUs of the nodes. Those of an exclusive job are known only on its workers.
+fn cpu_variables(
+    request: &JobRequest,
+    matches: &ArgMatches,
+    layout: &JobLayout,
+) -> Result<Vec<(&'static str, String)>, Failure> {
+    if matches.contains_id("exclusive") {
+        let mut variables = vec![
+            ("SLURM_CPUS_ON_NODE", "%{CPUS}".into()),
+            ("SLURM_JOB_CPUS_PER_NODE", "%{HOST_CPUS}".into()),
+        ];
+        if layout.tasks.is_none() && !is_given(matches, "cpus-per-task") {
+            variables.push(("SLURM_TASKS_PER_NODE", "%{HOST_CPUS}".into()));
+        }
+        return Ok(variables);
+    }
+
+    let gpus = request.gpus.map_or(0, |gpus| gpus.0 / WHOLE);
+    let mut cpus = Vec::new();
+    for tasks in layout.tasks_per_node() {
+        cpus.push(resources(matches, tasks, gpus)?.0);
+    }
+    Ok(vec![
+        ("SLURM_CPUS_ON_NODE", cpus[0].to_string()),
+        ("SLURM_JOB_CPUS_PER_NODE", counts_text(&cpus)),
+    ])
 }
 
 /// Names without the prefix `SLURM_`, and their values. One without a value is not set.
@@ -292,18 +328,25 @@ fn submission_variables(matches: &ArgMatches, name: String, here: &Path) -> Slur
 fn resource_variables(
     request: &JobRequest,
     matches: &ArgMatches,
+    layout: &JobLayout,
 ) -> Result<SlurmVariables, Failure> {
     let given = |option: &str| text(matches, option).map(str::to_owned);
     let mebibytes = |option: &str| {
         let bytes = memory(matches, option)?.filter(|bytes| *bytes > 0);
         Ok::<_, Failure>(bytes.map(|bytes| (bytes >> 20).to_string()))
     };
-    let tasks = tasks(matches)?.map(|tasks| tasks.to_string());
+    let tasks = layout.tasks.map(|tasks| tasks.to_string());
+    let distribution = given("distribution").filter(|_| 1 < layout.nodes);
+    distribution.as_deref().map(is_cyclic).transpose()?;
 
     Ok(vec![
         ("NTASKS", tasks.clone()),
-        ("NPROCS", tasks.clone()),
-        ("TASKS_PER_NODE", tasks.or(fixed("1"))),
+        ("NPROCS", tasks),
+        (
+            "TASKS_PER_NODE",
+            Some(counts_text(&layout.tasks_per_node())),
+        ),
+        ("DISTRIBUTION", distribution),
         ("NTASKS_PER_NODE", given("ntasks-per-node")),
         ("CPUS_PER_TASK", given("cpus-per-task")),
         ("CPUS_PER_GPU", given("cpus-per-gpu")),
@@ -319,8 +362,8 @@ fn resource_variables(
         ("GPUS_PER_NODE", given("gpus-per-node")),
         ("GPUS_PER_TASK", given("gpus-per-task")),
         ("GPUS_ON_NODE", request.gpus.map(|gpus| gpus.to_string())),
-        ("NNODES", fixed("1")),
-        ("JOB_NUM_NODES", fixed("1")),
+        ("NNODES", Some(layout.nodes.to_string())),
+        ("JOB_NUM_NODES", Some(layout.nodes.to_string())),
         ("NODEID", fixed("0")),
         ("PROCID", fixed("0")),
         ("LOCALID", fixed("0")),
@@ -346,16 +389,14 @@ fn array_variables(array: &ArraySpec) -> SlurmVariables {
 }
 
 /// The variables whose values the worker completes for each chunk.
-fn chunk_variables<'a>(id: &'a str, cpus: &'a str, is_array: bool) -> Vec<(&'static str, &'a str)> {
+fn chunk_variables(id: &str, is_array: bool) -> Vec<(&'static str, String)> {
     let mut of_chunk = vec![
         ("SLURM_JOB_ID", id),
         ("SLURM_JOBID", id),
-        ("SLURM_JOB_NODELIST", "%{NODE}"),
-        ("SLURM_NODELIST", "%{NODE}"),
-        ("SLURMD_NODENAME", "%{NODE}"),
-        ("HOSTNAME", "%{NODE}"),
-        ("SLURM_CPUS_ON_NODE", cpus),
-        ("SLURM_JOB_CPUS_PER_NODE", cpus),
+        ("SLURM_JOB_NODELIST", "%{HOSTS}"),
+        ("SLURM_NODELIST", "%{HOSTS}"),
+        ("SLURMD_NODENAME", "%{HOST}"),
+        ("HOSTNAME", "%{HOST}"),
         ("SLURM_RESTART_COUNT", "%{RESTARTS}"),
     ];
     if is_array {
@@ -365,6 +406,9 @@ fn chunk_variables<'a>(id: &'a str, cpus: &'a str, is_array: bool) -> Vec<(&'sta
         ]);
     }
     of_chunk
+        .into_iter()
+        .map(|(name, value)| (name, value.into()))
+        .collect()
 }
 
 /// Parses `1-9:2%4` or `[0-4]`. As in Slurm, the elements run in the order of their numbers, and
@@ -434,11 +478,6 @@ fn current_directory() -> Result<PathBuf, Failure> {
     Ok(shown
         .filter(|shown| id(shown).is_some() && id(shown) == id(&here))
         .unwrap_or(here))
-}
-
-/// The number of processes that `srun` starts, if the options give one.
-pub fn tasks(matches: &ArgMatches) -> Result<Option<u32>, Failure> {
-    Ok(count(matches, "ntasks")?.or(count(matches, "ntasks-per-node")?))
 }
 
 /// Parses a memory option, and returns bytes.

@@ -48,7 +48,8 @@ pub struct Row {
     part: RowPart,
     pub state: SlurmState,
     chunk: Option<ChunkRecord>,
-    pub node: String,
+    /// The first runs the script.
+    pub nodes: Vec<String>,
     /// Set by `add_requests`, unless the job belongs to another account.
     request: Option<Rc<JobRequest>>,
     /// True for the row of the batch step, which `sacct` adds for each job that has started.
@@ -63,7 +64,7 @@ impl Row {
             part,
             state,
             chunk: None,
-            node: String::new(),
+            nodes: Vec::new(),
             is_step: false,
             request: None,
         }
@@ -79,11 +80,11 @@ impl Row {
                 RowPart::Whole
             },
             state: state_of(&chunk),
-            node: chunk
-                .node
-                .and_then(|node| names.get(&node))
-                .cloned()
-                .unwrap_or_default(),
+            nodes: chunk
+                .workers()
+                .iter()
+                .filter_map(|node| names.get(node).cloned())
+                .collect(),
             chunk: Some(chunk),
             is_step: false,
             request: None,
@@ -91,7 +92,8 @@ impl Row {
     }
 
     /// Returns the row for the batch step of this job.
-    pub fn step(self) -> Self {
+    pub fn step(mut self) -> Self {
+        self.nodes.truncate(1);
         Self {
             is_step: true,
             ..self

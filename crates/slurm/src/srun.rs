@@ -9,8 +9,9 @@ use client::request::Signal;
 use terminal::context::CommandResult;
 use wire::SignalTarget;
 
+use crate::layout::JobLayout;
 use crate::options::{is_given, note_hints, parse, text};
-use crate::request::{DefaultStreams, project, request, resolve_dependencies, tasks};
+use crate::request::{DefaultStreams, project, request, resolve_dependencies};
 use crate::{Context, TaskInput, own_path, step, task};
 
 /// Options that only `sbatch` has.
@@ -70,18 +71,18 @@ fn submit_step(
     let mut request = request(matches, &name, &DefaultStreams::Kept)?;
 
     // One plain task needs no `srun` on the worker.
-    let is_plain = !matches.get_flag("label") && !step::is_mpi(matches);
-    if tasks(matches)?.unwrap_or(1) == 1 && is_plain {
+    let is_plain = !matches.get_flag("label") && crate::mpi::is_requested(matches) != Some(true);
+    if JobLayout::of(matches)?.tasks_per_node() == [1] && is_plain {
         command[0] = task::program(
             &command[0],
             Path::new(text(matches, "chdir").unwrap_or(".")),
         );
         request
             .env
-            .extend(step::variables(0, 1).map(|(name, value)| format!("{name}={value}").into()));
+            .extend(step::variables(0, &[1]).map(|(name, value)| format!("{name}={value}").into()));
         request
             .chunk_env
-            .push("SLURM_STEP_NODELIST=%{NODE}".to_owned().into());
+            .push("SLURM_STEP_NODELIST=%{HOST}".to_owned().into());
         if request.gpus.is_some() {
             request
                 .chunk_env

@@ -103,7 +103,7 @@ fn field(step: &Row, header: &str) -> Option<String> {
         "MaxRSS" => format!("{}K", step.load()?.totals?.memory_peak >> 10),
         "AveRSS" => format!("{}K", step.load()?.memory >> 10),
         "MinCPU" | "AveCPU" => duration(step.load()?.totals?.cpu_us / 1_000_000, Style::Accounting),
-        "MaxRSSNode" | "MinCPUNode" | "Nodelist" => step.node.clone(),
+        "MaxRSSNode" | "MinCPUNode" | "Nodelist" => step.nodes.first()?.clone(),
         "MaxRSSTask" | "MinCPUTask" => "0".into(),
         "NTasks" => "1".into(),
         _ => return None,

@@ -2,9 +2,10 @@
 //! once for each task.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::os::fd::AsFd;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -13,154 +14,52 @@ use clap::ArgMatches;
 use client::report::Failure;
 use terminal::context::CommandResult;
 use wire::ErrorCode;
-use wire::resources::WHOLE;
+use wire::gang::counts_text;
 use wire::variables::POOL_VARIABLES;
 
-use crate::allocation::{JobAllocation, StepHold};
-use crate::environment::{exports_all, named_exports};
-use crate::options::{check_nodes, count, is_given, text};
-use crate::request::{appends, memory, tasks};
+use crate::allocation::{JobAllocation, JobNode, NodeShare, StepHold};
+use crate::environment::{exports_all, named_exports, number, variable};
+use crate::layout::{is_cyclic, nodes_of_ranks};
+use crate::mpi::{self, Launcher, Rank};
+use crate::need::StepNeed;
+use crate::options::{is_given, text};
+use crate::request::appends;
 use crate::task::{self, StepTask, Supervision, TaskInput};
 use crate::time::time_limit;
-use crate::{pattern, place, user_name};
+use crate::{pattern, user_name};
 
 /// Options that only a job can honor.
 const OF_JOB: [&str; 4] = ["begin", "dependency", "hold", "signal"];
 
-/// Runs as each rank of `mpirun`, which must not see that it is in a job: it would start its
-/// daemons with `srun`.
-const RANK: &str = r#"rank=${OMPI_COMM_WORLD_RANK:-${PMIX_RANK:-$PMI_RANK}}
-export SLURM_JOB_ID=$0 SLURM_JOBID=$0 SLURM_NODELIST=$SLURMD_NODENAME SLURM_PROCID=$rank SLURM_LOCALID=$rank
-exec "$@""#;
-/// The job has reserved the CPUs, so Open MPI must neither count nor choose them.
-const MPI_VARIABLES: [(&str, &str); 4] = [
-    ("OMPI_MCA_rmaps_base_oversubscribe", "1"),
-    ("OMPI_MCA_hwloc_base_binding_policy", "none"),
-    ("PRTE_MCA_rmaps_default_mapping_policy", ":oversubscribe"),
-    ("PRTE_MCA_hwloc_default_binding_policy", "none"),
-];
+/// Names and values.
+type Variables = Vec<(&'static str, String)>;
 
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
-}
-
-fn number(name: &str) -> Option<u32> {
-    variable(name)?
-        .rsplit(':')
-        .next()?
-        .parse()
-        .ok()
-        .filter(|number| *number > 0)
-}
-
-pub fn is_mpi(matches: &ArgMatches) -> bool {
-    text(matches, "mpi")
-        .map(str::to_owned)
-        .or_else(|| variable("SLURM_MPI_TYPE"))
-        .is_some_and(|kind| kind != "none")
-}
-
-/// The variables that all tasks of a step get.
-pub fn variables(step: u64, tasks: u32) -> impl Iterator<Item = (&'static str, String)> {
-    let of_step = ["SLURM_STEP_ID", "SLURM_STEPID"].map(|name| (name, step.to_string()));
-    let counts = [
-        "SLURM_NTASKS",
-        "SLURM_NPROCS",
-        "SLURM_TASKS_PER_NODE",
-        "SLURM_STEP_NUM_TASKS",
-        "SLURM_STEP_TASKS_PER_NODE",
+/// The variables that all tasks of a step get. `counts` has the number of tasks on each node.
+pub fn variables(
+    step: u64,
+    counts: &[u32],
+) -> impl Iterator<Item = (&'static str, String)> + use<> {
+    let groups: [(&[&str], String); 4] = [
+        (&["SLURM_STEP_ID", "SLURM_STEPID"], step.to_string()),
+        (
+            &["SLURM_NTASKS", "SLURM_NPROCS", "SLURM_STEP_NUM_TASKS"],
+            counts.iter().sum::<u32>().to_string(),
+        ),
+        (
+            &["SLURM_TASKS_PER_NODE", "SLURM_STEP_TASKS_PER_NODE"],
+            counts_text(counts),
+        ),
+        (
+            &["SLURM_NNODES", "SLURM_STEP_NUM_NODES"],
+            counts.len().to_string(),
+        ),
     ];
-    let counts = counts.map(|name| (name, tasks.to_string()));
-    of_step
+    groups
         .into_iter()
-        .chain(counts)
-        .chain([("SLURM_STEP_NUM_NODES", "1".into())])
-}
-
-/// What a step asks of its job.
-struct StepNeed {
-    tasks: u32,
-    cpus: u32,
-    /// The CPUs that each task should use, at least 1.
-    threads: u32,
-    gpus: u32,
-    gpus_per_task: Option<u32>,
-}
-
-impl StepNeed {
-    fn of(matches: &ArgMatches, job: &JobAllocation) -> Result<Self, Failure> {
-        // In Slurm, the job's number of tasks wins over the step's `--ntasks-per-node`.
-        let tasks = count(matches, "ntasks")?
-            .or(number("SLURM_NTASKS"))
-            .or(tasks(matches)?)
-            .unwrap_or(1);
-        let own_cpus = count(matches, "cpus-per-task")?.or(number("SRUN_CPUS_PER_TASK"));
-        let is_overcommitted =
-            matches.get_flag("overcommit") || variable("SLURM_OVERCOMMIT").is_some();
-        let least = own_cpus.unwrap_or(1).saturating_mul(tasks);
-
-        let too_much = |what: &str, need: String, has: String| {
-            Failure::usage(format!(
-                "the step needs {need} {what}, but its job has {has}"
-            ))
-            .exit(1)
-        };
-        if least > job.cpus && !is_overcommitted {
-            return Err(too_much("CPUs", least.to_string(), job.cpus.to_string())
-                .hint("Lower --ntasks, or add --overcommit"));
-        }
-
-        let job_memory = variable("ZG_MEM")
-            .and_then(|bytes| bytes.parse::<u64>().ok())
-            .filter(|bytes| *bytes > 0);
-        if let Some((need, has)) = memory(matches, "mem")?
-            .zip(job_memory)
-            .filter(|(need, has)| need > has)
-        {
-            return Err(too_much(
-                "MiB",
-                (need >> 20).to_string(),
-                (has >> 20).to_string(),
-            ));
-        }
-
-        let is_exact =
-            own_cpus.is_some() || matches.get_flag("exact") || is_given(matches, "exclusive");
-        let per_task = own_cpus.or(number("SLURM_CPUS_PER_TASK"));
-        let exact = per_task.unwrap_or(1).saturating_mul(tasks).min(job.cpus);
-        let cpus = if is_exact { exact } else { job.cpus };
-        let threads = (cpus / tasks).min(per_task.unwrap_or(cpus)).max(1);
-
-        let own_gpus = place::request(matches, tasks)?
-            .gpus
-            .map(|gpus| (gpus.0 / WHOLE) as u32);
-        let gpus_per_task = match own_gpus {
-            Some(gpus) => is_given(matches, "gpus-per-task").then_some(gpus / tasks),
-            None => number("SLURM_GPUS_PER_TASK"),
-        };
-        let gpus = own_gpus
-            .or(gpus_per_task.map(|each| each.saturating_mul(tasks)))
-            .unwrap_or(0);
-        if gpus as usize > job.gpus.len() {
-            return Err(too_much(
-                "GPUs",
-                gpus.to_string(),
-                job.gpus.len().to_string(),
-            ));
-        }
-
-        Ok(Self {
-            tasks,
-            cpus,
-            threads,
-            gpus,
-            gpus_per_task,
-        })
-    }
+        .flat_map(|(names, value)| names.iter().map(move |name| (*name, value.clone())))
 }
 
 pub fn run(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
-    check_nodes(matches)?;
     if let Some(option) = OF_JOB.into_iter().find(|option| is_given(matches, option)) {
         return Err(
             Failure::usage(format!("--{option} is not supported inside a job"))
@@ -168,102 +67,137 @@ pub fn run(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
         );
     }
 
-    let job = JobAllocation::of_this_job();
+    let job = JobAllocation::of_this_job().map_err(system_failure)?;
     let need = StepNeed::of(matches, &job)?;
-    let is_mpi = is_mpi(matches);
-    let has_label = matches.get_flag("label") || number("SLURM_LABELIO").is_some();
-    let has_own_files = ["output", "error"]
-        .iter()
-        .any(|it| text(matches, it).is_some_and(|name| name.contains("%t")));
-    if is_mpi && (has_label || has_own_files || need.gpus_per_task.is_some() && need.tasks > 1) {
-        return Err(Failure::usage(
-            "--mpi cannot be combined with --label, --gpus-per-task, or %t in a file name",
-        ));
+    let time_limit = text(matches, "time").map(time_limit).transpose()?.flatten();
+
+    let directory = Path::new(text(matches, "chdir").unwrap_or("."));
+    let mut words = command.to_vec();
+    words[0] = task::program(&words[0], directory);
+
+    let launcher = Launcher::find(matches, need.tasks, &words[0], directory)?;
+    if launcher.is_some() {
+        check_shared_output(matches, &job)?;
     }
-    let time_limit = text(matches, "time")
-        .map(time_limit)
-        .transpose()?
-        .flatten()
-        .map(Duration::from_millis);
 
-    let hold = hold_share(matches, &job, &need)?;
+    let distribution = text(matches, "distribution")
+        .map(str::to_owned)
+        .or_else(|| variable("SLURM_DISTRIBUTION"));
+    let is_cyclic = 1 < job.nodes.len() && is_cyclic(distribution.as_deref().unwrap_or("block"))?;
 
+    let overlaps = matches.get_flag("overlap") || variable("SLURM_OVERLAP").is_some();
+    let hold = job
+        .hold(overlaps, |free| need.plan(&job, free))
+        .map_err(system_failure)?;
+    let counts: Vec<u32> = hold.shares.iter().map(|share| share.tasks).collect();
     let mut step = StepLaunch {
         matches,
+        directory,
         job,
         need,
         hold,
+        shares_of_ranks: nodes_of_ranks(&counts, is_cyclic),
+        counts,
         files: BTreeMap::new(),
     };
-    let mut tasks = Vec::new();
-    for rank in 0..if is_mpi { 1 } else { step.need.tasks } {
-        tasks.push(step.task(command, rank, is_mpi, has_label)?);
-    }
 
-    let ends_together = text(matches, "kill-on-bad-exit")
-        .map_or(number("SLURM_KILL_BAD_EXIT").is_some(), |value| {
-            value != "0"
-        });
-    let node = variable("SLURMD_NODENAME").unwrap_or_default();
-    task::run(
-        tasks,
-        &Supervision {
-            node,
-            time_limit,
-            ends_together,
-        },
-    )
+    let supervision = Supervision {
+        time_limit: time_limit.map(Duration::from_millis),
+        ends_together: text(matches, "kill-on-bad-exit")
+            .map_or(number("SLURM_KILL_BAD_EXIT").is_some(), |it| it != "0"),
+    };
+    task::run(step.tasks(&words, launcher.as_ref())?, &supervision)
 }
 
-/// Waits for the step's share of the job. A step with `--overlap` reserves nothing.
-fn hold_share(
-    matches: &ArgMatches,
-    job: &JobAllocation,
-    need: &StepNeed,
-) -> Result<StepHold, Failure> {
-    let overlaps = matches.get_flag("overlap") || variable("SLURM_OVERLAP").is_some();
-    let held = if overlaps {
-        job.hold(0, 0)
-    } else {
-        job.hold(need.cpus, need.gpus)
-    };
-    let mut hold = held.map_err(|error| {
-        Failure::new(ErrorCode::System, format!("cannot reserve CPUs: {error}"))
-    })?;
+fn has_label(matches: &ArgMatches) -> bool {
+    matches.get_flag("label") || number("SLURM_LABELIO").is_some()
+}
 
-    if overlaps {
-        hold.gpus = job.gpus[..need.gpus as usize].to_vec();
+/// The output of all ranks comes from their launcher.
+fn check_shared_output(matches: &ArgMatches, job: &JobAllocation) -> Result<(), Failure> {
+    let letters = if job.nodes.len() == 1 { "t" } else { "tnN" };
+    let names = ["output", "error"]
+        .into_iter()
+        .filter_map(|option| text(matches, option));
+    let has_own_files = names.flat_map(|name| name.split('%').skip(1)).any(|rest| {
+        let rest = rest.trim_start_matches(|it: char| it.is_ascii_digit());
+        rest.starts_with(|it| letters.contains(it))
+    });
+
+    if has_label(matches) || has_own_files {
+        let why = "the ranks of MPI cannot have --label, or a file for each task or node";
+        return Err(Failure::usage(why).hint("For tasks that are not connected: --mpi=none"));
     }
-    Ok(hold)
+    Ok(())
+}
+
+fn is_always_exported(name: &str) -> bool {
+    name.starts_with("SLURM")
+        || name.starts_with("ZG_")
+        || ["PATH", "CUDA_VISIBLE_DEVICES"].contains(&name)
+        || gang::is_launcher_variable(name)
+}
+
+fn system_failure(error: std::io::Error) -> Failure {
+    Failure::new(ErrorCode::System, format!("cannot start the step: {error}"))
 }
 
 fn own_stream(stream: impl AsFd) -> Result<File, Failure> {
     let copy = stream.as_fd().try_clone_to_owned();
-    copy.map(File::from)
-        .map_err(|error| Failure::new(ErrorCode::System, error.to_string()))
+    copy.map(File::from).map_err(system_failure)
 }
 
 struct StepLaunch<'a> {
     matches: &'a ArgMatches,
+    directory: &'a Path,
     job: JobAllocation,
     need: StepNeed,
     hold: StepHold,
+    /// The number of tasks of each of `hold.shares`.
+    counts: Vec<u32>,
+    /// For each rank, its position in `hold.shares`.
+    shares_of_ranks: Vec<usize>,
     /// Tasks that name the same file share it, so that it is emptied once.
     files: BTreeMap<PathBuf, File>,
 }
 
 impl StepLaunch<'_> {
-    fn directory(&self) -> &Path {
-        Path::new(text(self.matches, "chdir").unwrap_or("."))
+    fn share(&self, rank: u32) -> &NodeShare {
+        &self.hold.shares[self.shares_of_ranks[rank as usize]]
     }
 
-    fn task(
+    fn node(&self, rank: u32) -> &JobNode {
+        &self.job.nodes[self.share(rank).node]
+    }
+
+    /// The ranks on the node of this one.
+    fn neighbours(&self, rank: u32) -> impl Iterator<Item = u32> {
+        (0..self.need.tasks).filter(move |other| self.share(*other).node == self.share(rank).node)
+    }
+
+    /// The processes to start: one for each rank, or only their launcher.
+    fn tasks(
         &mut self,
         words: &[OsString],
-        rank: u32,
-        is_mpi: bool,
-        has_label: bool,
-    ) -> Result<StepTask, Failure> {
+        launcher: Option<&Launcher>,
+    ) -> Result<Vec<StepTask>, Failure> {
+        let ranks = 0..self.need.tasks;
+        let Some(launcher) = launcher else {
+            return ranks
+                .map(|rank| self.task(self.task_command(words, rank), rank))
+                .collect();
+        };
+
+        let ranks = ranks.map(|rank| Rank {
+            host: (1 < self.job.nodes.len()).then_some(&*self.node(rank).host),
+            variables: self.task_variables(rank),
+        });
+        let mut command = self.command(launcher.path(), Some(launcher));
+        launcher.launch(&mut command, &ranks.collect::<Vec<_>>(), words);
+        Ok(vec![self.task(command, 0)?])
+    }
+
+    fn task(&mut self, command: Command, rank: u32) -> Result<StepTask, Failure> {
         let stdout = self.file("output", rank)?;
         let stderr = match self.file("error", rank)? {
             None => self.file("output", rank)?,
@@ -272,113 +206,143 @@ impl StepLaunch<'_> {
 
         let width = (self.need.tasks - 1).to_string().len();
         Ok(StepTask {
-            command: self.command(words, rank, is_mpi),
+            command,
+            node: self.node(rank).host.clone(),
             input: self.input(rank)?,
             stdout: stdout.map_or_else(|| own_stream(std::io::stdout()), Ok)?,
             stderr: stderr.map_or_else(|| own_stream(std::io::stderr()), Ok)?,
-            label: has_label.then(|| format!("{rank:width$}: ")),
+            label: has_label(self.matches).then(|| format!("{rank:width$}: ")),
         })
     }
 
-    fn command(&self, words: &[OsString], rank: u32, is_mpi: bool) -> Command {
-        let program = task::program(&words[0], self.directory());
-        let mut command = Command::new(if is_mpi {
-            "mpirun".as_ref()
-        } else {
-            program.as_os_str()
-        });
+    /// For a task on another node, `zg on` stands in.
+    fn task_command(&self, words: &[OsString], rank: u32) -> Command {
+        let neighbours: Vec<String> = self.neighbours(rank).map(|it| it.to_string()).collect();
+        let mut variables = self.task_variables(rank);
+        variables.push(("SLURM_GTIDS", neighbours.join(",")));
 
-        let export = text(self.matches, "export").unwrap_or("ALL");
-        if !exports_all(export) {
-            let is_kept = |name: &str| {
-                name.starts_with("SLURM")
-                    || name.starts_with("ZG_")
-                    || ["PATH", "CUDA_VISIBLE_DEVICES"].contains(&name)
-            };
+        let node = self.share(rank).node;
+        let mut command;
+        if node == self.job.own_node() {
+            command = self.command(&words[0], None);
+            command.args(&words[1..]);
+        } else {
+            let names = variables.iter().map(|(name, _)| *name);
+            command = self.command("/proc/self/exe".as_ref(), None);
+            command
+                .arg0("zg")
+                .args(gang::on::task_arguments(node, names))
+                .args(words);
+        }
+
+        command.envs(variables);
+        command
+    }
+
+    fn export(&self) -> &str {
+        text(self.matches, "export").unwrap_or("ALL")
+    }
+
+    /// A command with the directory and the variables that all tasks have.
+    fn command(&self, program: &OsStr, launcher: Option<&Launcher>) -> Command {
+        let mut command = Command::new(program);
+        if is_given(self.matches, "chdir") {
+            command.current_dir(self.directory);
+        }
+
+        if !exports_all(self.export()) {
+            let all = std::env::vars_os();
             command
                 .env_clear()
-                .envs(std::env::vars_os().filter(|(name, _)| is_kept(&name.to_string_lossy())));
+                .envs(all.filter(|(name, _)| is_always_exported(&name.to_string_lossy())));
         }
+        command.envs(named_exports(self.export()));
+        command.envs(variables(self.hold.number, &self.counts));
 
-        // Tasks are not bound to CPUs, so a program that counts them finds all of the job.
-        for name in POOL_VARIABLES {
-            let is_set = exports_all(export) && std::env::var_os(name).is_some();
-            if !is_set && self.need.threads < self.job.cpus {
-                command.env(name, self.need.threads.to_string());
-            }
-        }
-        command
-            .envs(named_exports(export))
-            .envs(variables(self.hold.number, self.need.tasks));
-        command
-            .env("SLURM_PROCID", rank.to_string())
-            .env("SLURM_LOCALID", rank.to_string());
+        let shares = self.hold.shares.iter();
+        let hosts: Vec<&str> = shares.map(|it| &*self.job.nodes[it.node].host).collect();
+        command.env("SLURM_STEP_NODELIST", hosts.join(","));
+
         let cpus = text(self.matches, "cpus-per-task")
             .map(str::to_owned)
             .or_else(|| variable("SRUN_CPUS_PER_TASK"));
         command.envs(cpus.map(|cpus| ("SLURM_CPUS_PER_TASK", cpus)));
-        command.envs(variable("SLURMD_NODENAME").map(|node| ("SLURM_STEP_NODELIST", node)));
-        self.set_gpus(&mut command, rank);
-
-        if is_mpi {
-            let job = variable("SLURM_JOB_ID").unwrap_or_default();
-            command
-                .args([
-                    "-n",
-                    &self.need.tasks.to_string(),
-                    "/bin/sh",
-                    "-c",
-                    RANK,
-                    &job,
-                ])
-                .arg(program);
-            command
-                .envs(MPI_VARIABLES)
-                .env_remove("SLURM_JOB_ID")
-                .env_remove("SLURM_JOBID")
-                .env_remove("SLURM_NODELIST");
+        if self.hides_gpus() {
+            command.env_remove("SLURM_GPUS_ON_NODE");
         }
 
-        if is_given(self.matches, "chdir") {
-            command.current_dir(self.directory());
-        }
-        command.args(&words[1..]);
+        let may_be_mpi = 1 < self.need.tasks && mpi::is_requested(self.matches) != Some(false);
+        mpi::guard(&mut command, launcher, may_be_mpi);
         command
     }
 
+    /// The variables that differ between tasks.
+    fn task_variables(&self, rank: u32) -> Variables {
+        let node = self.node(rank);
+        let local = self
+            .neighbours(rank)
+            .take_while(|other| *other < rank)
+            .count();
+        let mut variables = vec![
+            ("SLURM_PROCID", rank.to_string()),
+            ("SLURM_LOCALID", local.to_string()),
+            (
+                "SLURM_NODEID",
+                self.shares_of_ranks[rank as usize].to_string(),
+            ),
+            ("SLURM_CPUS_ON_NODE", node.cpus.to_string()),
+        ];
+
+        // Tasks are not bound to CPUs, so a program that counts them finds all of the job.
+        let threads = self.need.threads(self.share(rank));
+        for name in POOL_VARIABLES {
+            let is_set = exports_all(self.export()) && std::env::var_os(name).is_some()
+                || named_exports(self.export()).any(|(named, _)| named == name);
+            if !is_set && threads < node.cpus {
+                variables.push((name, threads.to_string()));
+            }
+        }
+
+        variables.extend(self.gpu_variables(rank, local));
+        variables
+    }
+
+    fn hides_gpus(&self) -> bool {
+        let is_none = text(self.matches, "gres").is_some_and(|it| it.eq_ignore_ascii_case("none"));
+        is_none && self.share(0).gpus.is_empty()
+    }
+
     /// A step that asks for no GPUs sees all of its job, except with `--gres=none`.
-    fn set_gpus(&self, command: &mut Command, rank: u32) {
-        if self.job.gpus.is_empty() {
-            return;
+    fn gpu_variables(&self, rank: u32, local: usize) -> Variables {
+        let node = self.node(rank);
+        if node.gpus.is_empty() {
+            return Vec::new();
         }
-        if self.need.gpus == 0
-            && text(self.matches, "gres").is_some_and(|it| it.eq_ignore_ascii_case("none"))
-        {
-            command
-                .env("CUDA_VISIBLE_DEVICES", "")
-                .env_remove("SLURM_GPUS_ON_NODE");
-            return;
+        if self.hides_gpus() {
+            return vec![("CUDA_VISIBLE_DEVICES", String::new())];
         }
 
-        let of_step = if self.need.gpus == 0 {
-            &self.job.gpus
-        } else {
-            &self.hold.gpus
-        };
+        let mut of_step = self.share(rank).gpus.clone();
+        if of_step.is_empty() {
+            of_step.extend(0..node.gpus.len());
+        }
         let of_task = match self.need.gpus_per_task {
-            Some(each) => &of_step[(rank * each) as usize..][..each as usize],
-            None => of_step,
+            Some(each) => &of_step[local * each as usize..][..each as usize],
+            None => &of_step,
         };
 
-        let of_job = variable("SLURM_JOB_GPUS").unwrap_or_default();
-        let named = self.job.gpus.iter().zip(of_job.split(','));
-        let indexes: Vec<&str> = named
-            .filter_map(|(name, index)| of_task.contains(name).then_some(index))
-            .collect();
-        command
-            .env("CUDA_VISIBLE_DEVICES", of_task.join(","))
-            .env("SLURM_STEP_GPUS", indexes.join(","))
-            .env("SLURM_GPUS_ON_NODE", of_step.len().to_string());
+        let [names, indexes] = [&node.gpus, &node.gpu_indexes].map(|all| {
+            let chosen: Vec<&str> = of_task
+                .iter()
+                .filter_map(|at| Some(&**all.get(*at)?))
+                .collect();
+            chosen.join(",")
+        });
+        vec![
+            ("CUDA_VISIBLE_DEVICES", names),
+            ("SLURM_STEP_GPUS", indexes),
+            ("SLURM_GPUS_ON_NODE", of_step.len().to_string()),
+        ]
     }
 
     fn path(&self, pattern: &str, rank: u32) -> Result<PathBuf, Failure> {
@@ -398,14 +362,14 @@ impl StepLaunch<'_> {
                 ),
                 't' => padded(&rank.to_string()),
                 's' => padded(&step.to_string()),
-                'n' => padded("0"),
-                'N' => variable("SLURMD_NODENAME")?,
+                'n' => padded(&self.shares_of_ranks[rank as usize].to_string()),
+                'N' => self.node(rank).host.clone(),
                 'u' => user_name(),
                 'x' => variable("SLURM_JOB_NAME")?,
                 _ => return None,
             })
         })?;
-        Ok(self.directory().join(path))
+        Ok(self.directory.join(path))
     }
 
     /// Opens the file of `--output` or `--error`.

@@ -39,6 +39,8 @@ const GRACE: Duration = Duration::from_secs(30);
 
 pub struct StepTask {
     pub command: Command,
+    /// For messages.
+    pub node: String,
     pub input: TaskInput,
     pub stdout: File,
     pub stderr: File,
@@ -54,8 +56,6 @@ pub enum TaskInput {
 }
 
 pub struct Supervision {
-    /// For messages.
-    pub node: String,
     pub time_limit: Option<Duration>,
     /// A task that fails kills the others.
     pub ends_together: bool,
@@ -88,6 +88,7 @@ pub fn run(tasks: Vec<StepTask>, supervision: &Supervision) -> CommandResult {
         .filter(|task| matches!(task.input, TaskInput::Own))
         .count()
         > 1;
+    let nodes: Vec<String> = tasks.iter().map(|task| task.node.clone()).collect();
     let mut children = Vec::new();
     let mut printers = Vec::new();
     for task in tasks {
@@ -100,7 +101,7 @@ pub fn run(tasks: Vec<StepTask>, supervision: &Supervision) -> CommandResult {
             .collect();
         std::thread::spawn(|| copy_input(readers));
     }
-    let code = supervise(children, supervision)
+    let code = supervise(children, &nodes, supervision)
         .map_err(|error| Failure::new(ErrorCode::System, error.to_string()));
     for printer in printers {
         printer.join().expect("a printer does not panic");
@@ -115,6 +116,7 @@ fn start(
 ) -> Result<Child, Failure> {
     let StepTask {
         mut command,
+        node: _,
         input,
         stdout,
         stderr,
@@ -189,9 +191,8 @@ fn copy_input(mut readers: Vec<ChildStdin>) {
     }
 }
 
-fn supervise(children: Vec<Child>, supervision: &Supervision) -> io::Result<u8> {
+fn supervise(children: Vec<Child>, nodes: &[String], supervision: &Supervision) -> io::Result<u8> {
     let Supervision {
-        node,
         time_limit,
         ends_together,
     } = supervision;
@@ -217,7 +218,8 @@ fn supervise(children: Vec<Child>, supervision: &Supervision) -> io::Result<u8> 
             };
             if !status.success() {
                 eprint(&format!(
-                    "srun: error: {node}: task {rank}: {}\n",
+                    "srun: error: {}: task {rank}: {}\n",
+                    nodes[rank],
                     end_text(status)
                 ));
                 signals.extend(ends_together.then_some(Signal::KILL));
@@ -233,7 +235,8 @@ fn supervise(children: Vec<Child>, supervision: &Supervision) -> io::Result<u8> 
         if !is_late && time_limit.is_some_and(|limit| elapsed >= limit) {
             is_late = true;
             eprint(&format!(
-                "srun: *** STEP ON {node} CANCELLED DUE TO TIME LIMIT ***\n"
+                "srun: *** STEP ON {} CANCELLED DUE TO TIME LIMIT ***\n",
+                nodes[0]
             ));
             signals.push(Signal::TERM);
         }

@@ -45,6 +45,8 @@ const FOR_CLUSTERS: &[&str] = &[
     // For the cases of `srun --mpi`.
     "openmpi-bin",
     "libopenmpi-dev",
+    "mpich",
+    "libmpich-dev",
     // Programs that run both here and in a cluster, to compare their results.
     "curl",
     "gcc",

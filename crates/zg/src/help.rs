@@ -13,7 +13,7 @@ const GROUPS: [(&str, &[&str]); 3] = [
         "ui", "allow",
     ]),
     ("Commands for jobs, data and accounts", &[
-        "job", "chunk", "file", "secret", "store", "task", "service", "slurm",
+        "job", "chunk", "on", "file", "secret", "store", "task", "service", "slurm",
         "login", "whoami", "key", "token", "user", "usage", "budget", "project", "ledger",
     ]),
     ("Commands for clusters", &[

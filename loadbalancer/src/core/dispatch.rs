@@ -172,6 +172,10 @@ impl LoadBalancer {
     fn start(&mut self, job: JobId, node: NodeId) {
         let job = self.stage_for(job, node);
         let view = &self.log.jobs[&job];
+        if view.shape.has_members() {
+            return self.start_gang(job, node);
+        }
+
         let account = view.owner.account;
         let vacancy = self.vacancy(node).expect("the worker has room");
         let order = &self.indexes.order;

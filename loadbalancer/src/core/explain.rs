@@ -106,8 +106,8 @@ impl LoadBalancer {
                 .sum(),
             share: order.recent_use().share_of(account),
             weight: order.limits.quotas.weight(account),
-            holding: view.holding,
-            backfilled: view.backfilled,
+            holding: view.holding_chunks(),
+            backfilled: view.backfilled.div_ceil(view.shape.width()),
             kept_worker: None,
             room_in_ms: None,
             paused_workers: paused.take(PAUSED_MAX).collect(),
@@ -130,6 +130,7 @@ impl LoadBalancer {
 
             let at = soonest.and_then(|worker| self.opening(worker, view)?.at);
             let time = at
+                .filter(|_| kept.is_some() || !view.shape.has_members())
                 .map(|at| at.since(self.now))
                 .filter(|time| self.stays_first(place, *time));
 
@@ -218,6 +219,10 @@ impl LoadBalancer {
             return Obstacle::NoWorker { why };
         }
 
+        if let Some(why) = demand.lack_of_workers(fitting.len()) {
+            return Obstacle::NoWorker { why };
+        }
+
         self.exceeded_quota(view, &fitting)
             .unwrap_or_else(|| self.lack_of_room(view, &fitting))
     }
@@ -228,7 +233,7 @@ impl LoadBalancer {
             return placed.clone();
         }
         let looks = if view.shape.requirements.nodes.is_empty() {
-            LOOKS_MAX
+            LOOKS_MAX.max(2 * view.shape.width() as usize)
         } else {
             usize::MAX
         };
@@ -288,7 +293,9 @@ impl LoadBalancer {
                 .room_for(view.is_service)
                 .for_chunk(view.is_preemptible());
             let need = view.need_on(&worker.kind);
-            let opening = vacancy.and_then(|vacancy| vacancy.opening_for(&view.shape));
+            let opening = vacancy
+                .and_then(|vacancy| vacancy.opening_for(&view.shape))
+                .filter(|_| self.indexes.reservations.job_of(worker.node) != Some(view.id));
             if room.count_of(&need) == 0 {
                 // Otherwise the free GPUs are fractions, the free memory is in use, or all slots
                 // are taken.

@@ -33,7 +33,9 @@ impl LoadBalancer {
             );
             let alive = view.pending.len() - expected.len();
             assert_eq!(held.len(), alive, "job {job}: ended chunks count as held");
-            self.check_assigned_once(*job);
+            if !view.shape.has_members() {
+                self.check_assigned_once(*job);
+            }
         }
 
         self.check_indexes();

@@ -33,7 +33,7 @@ pub struct Claimant<'a> {
 #[derive(Clone, Debug)]
 pub struct QuotaNeed {
     pub quota: Quota,
-    /// Never 0.
+    /// For all its members. Never 0.
     pub each: u64,
     pub size: u64,
     pub held: u64,
@@ -151,7 +151,7 @@ impl Limits {
             .map(|(quota, each, size)| QuotaNeed {
                 held: self.held(&quota),
                 quota,
-                each,
+                each: each.saturating_mul(shape.width()),
                 size,
             })
     }

@@ -159,6 +159,9 @@ impl LoadBalancer {
         }
 
         let view = self.log.jobs.get_mut(&job).expect("checked above");
+        if view.shape.has_members() {
+            view.started_gangs.insert(range, attempt);
+        }
         if attempt > 1 {
             view.set_attempt(range, attempt);
         }

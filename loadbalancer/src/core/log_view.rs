@@ -150,6 +150,8 @@ pub struct JobView {
     /// became primary.
     pub accepted_in_epoch: u64,
     pub holders: ChunkHolders,
+    /// The last attempt of each chunk whose gang the log has started.
+    pub started_gangs: RangeMap<u32>,
     pub data: JobData,
     /// The workers that may have the job in their `bodies`.
     pub has_body: BTreeSet<NodeId>,
@@ -233,6 +235,7 @@ impl JobView {
             attempts: RangeMap::default(),
             accepted_in_epoch: 0,
             holders: ChunkHolders::default(),
+            started_gangs: RangeMap::default(),
             data: JobData::of(fixed.job_uuid, chunk_count, &spec, decoded.inputs),
             has_body: BTreeSet::new(),
             failed_on: RangeMap::default(),
@@ -395,6 +398,18 @@ impl JobView {
         self.pending.len() - self.unheld.len()
     }
 
+    /// True if the gang of the chunk's current attempt has started, so that only the log ends it.
+    pub fn has_started_gang(&self, chunk: u32) -> bool {
+        let (attempt, _) = self.attempts.run_at(chunk);
+        let (started, _) = self.started_gangs.run_at(chunk);
+        started == attempt.or(Some(1))
+    }
+
+    /// Like `holding`, but the members of a chunk count as one.
+    pub fn holding_chunks(&self) -> u64 {
+        self.holding.div_ceil(self.shape.width())
+    }
+
     /// Number of chunks that may be assigned now.
     pub fn allowance(&self) -> u64 {
         let unheld = self.unheld.len();
@@ -404,7 +419,9 @@ impl JobView {
         match self.control.running_max {
             None => unheld,
             // A canceled run is no longer held, but has its resources until it has ended.
-            Some(max) => unheld.min(u64::from(max).saturating_sub(self.held().max(self.holding))),
+            Some(max) => {
+                unheld.min(u64::from(max).saturating_sub(self.held().max(self.holding_chunks())))
+            }
         }
     }
 
@@ -524,6 +541,7 @@ impl JobView {
         self.unheld.remove(range);
         self.attempts.remove(range);
         self.failed_on.remove(range);
+        self.started_gangs.remove(range);
         self.holders.remove(range);
     }
 }

@@ -18,6 +18,7 @@ mod data_table;
 mod dispatch;
 mod epoch;
 mod explain;
+mod gang;
 mod health;
 mod holders;
 mod indexes;
@@ -327,6 +328,12 @@ impl LoadBalancer {
         let kept = self.indexes.reservations.on(worker)?;
         self.opening(self.workers.get(&worker)?, self.log.jobs.get(&kept.job)?)
             .map(|_| kept)
+    }
+
+    /// If workers are kept for a gang of the job: when the last has room, if that is known. For the
+    /// simulator.
+    pub fn gang_time(&self, job: JobId) -> Option<Option<Instant>> {
+        self.indexes.reservations.gang_time(job)
     }
 
     /// True if a part of a limit or a pool that the job needs is kept for another job. For the

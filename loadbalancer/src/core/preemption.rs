@@ -46,11 +46,13 @@ impl LoadBalancer {
 
         let victims: Option<Vec<_>> = needs.iter().map(|need| self.victims_for(need)).collect();
         let Some(victims) = victims else { return };
-        let has_worker = self.workers_for(view).any(|worker| {
+        let mut with_room = self.workers_for(view).filter(|worker| {
             self.vacancy(worker.node)
                 .is_some_and(|vacancy| self.count_on(&vacancy, view) > 0)
         });
-        if !has_worker {
+        let has_workers = with_room.nth(view.shape.width() as usize - 1).is_some();
+        drop(with_room);
+        if !has_workers {
             return;
         }
 

@@ -63,7 +63,8 @@ impl LoadBalancer {
     }
 
     fn count_to_prefetch(&self, node: NodeId, credit: &JobCredit) -> Option<u64> {
-        let view = self.log.jobs.get(&credit.job)?;
+        let view = self.log.jobs.get(&credit.job);
+        let view = view.filter(|view| !view.shape.has_members())?;
         let rank = view.listed.as_ref()?.rank;
         let worker = self
             .vacancy(node)
@@ -161,7 +162,8 @@ impl LoadBalancer {
             .map(|job| job.job);
         let found = unwanted
             .chain(overdue)
-            .find_map(|job| Some((job, unstarted(worker, job)?)));
+            .find_map(|job| Some((job, unstarted(worker, job)?)))
+            .or_else(|| self.stranded_member(worker));
         if let Some((job, range)) = found {
             return self.retract(node, job, range);
         }

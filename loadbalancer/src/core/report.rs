@@ -77,6 +77,7 @@ impl LoadBalancer {
 
         if let Some(credit) = credit.filter(|_| boot != BootNonce::NONE) {
             self.on_acknowledged(node, epoch, status.seen_sequence, credit);
+            self.check_members(node);
         }
         self.request_inventory_if_unknown(node);
     }

@@ -47,6 +47,8 @@ pub struct KeptWorkers {
     passed: BTreeMap<JobId, AccountId>,
     /// Some of the workers that were fresh at the start.
     changed: Vec<NodeId>,
+    /// See `gang_time`.
+    gangs: BTreeMap<JobId, Option<Instant>>,
 }
 
 /// The reservation on one worker.
@@ -74,6 +76,15 @@ pub(super) struct Opening {
 impl KeptWorkers {
     pub fn on(&self, node: NodeId) -> Option<KeptFor> {
         self.kept.get(&node).copied()
+    }
+
+    pub fn len(&self) -> usize {
+        self.kept.len()
+    }
+
+    /// The `GangOpening::at` of a job for whose gang workers are kept.
+    pub fn gang_time(&self, job: JobId) -> Option<Option<Instant>> {
+        self.gangs.get(&job).copied()
     }
 
     pub fn job_of(&self, node: NodeId) -> Option<JobId> {
@@ -188,10 +199,12 @@ impl LoadBalancer {
     pub(super) fn reserve(&mut self, place: PlaceInLine) {
         let job = place.job.job;
         let has_worker = self.indexes.reservations.workers_of(job).next().is_some();
-        if has_worker || !self.reserve_lacking_quota(job) {
-            self.reserve_worker(place);
-        } else {
+        if !has_worker && self.reserve_lacking_quota(job) {
             self.indexes.reservations.pass(place);
+        } else if self.log.jobs[&job].shape.has_members() {
+            self.reserve_gang(place);
+        } else {
+            self.reserve_worker(place);
         }
     }
 
@@ -315,6 +328,40 @@ impl LoadBalancer {
             let view = self.log.jobs.get_mut(&job).expect("it waits");
             view.shortlist.put_first(node, RESERVATIONS_MAX);
         }
+    }
+
+    /// Keeps all workers for the next chunk of a job with members, or none.
+    fn reserve_gang(&mut self, place: PlaceInLine) {
+        let job = place.job.job;
+        let account = place.account.account;
+        let view = &self.log.jobs[&job];
+
+        let mut candidates = view.shortlist.nodes.clone();
+        let mut opening = self.gang_opening(view, &candidates);
+        let mut search_at = view.shortlist.search_at;
+        if search_at <= self.now || opening.is_none() && !candidates.is_empty() {
+            let all = self.workers_for(view).map(|worker| worker.node);
+            candidates.extend(all.filter(|node| !view.shortlist.nodes.contains(node)));
+            opening = self.gang_opening(view, &candidates);
+            search_at = self.now + SEARCH_INTERVAL;
+        }
+
+        let nodes = opening.iter().flat_map(|it| it.nodes.clone()).collect();
+        self.log.jobs.get_mut(&job).expect("it waits").shortlist = Shortlist { nodes, search_at };
+        let Some(opening) = opening else {
+            return self.indexes.reservations.pass(place);
+        };
+
+        let kind = &self.workers[&opening.nodes[0]].kind;
+        let needs = self.quota_needs(&self.log.jobs[&job], Some(kind));
+        self.keep_quotas(job, &needs, Some(self.now));
+        for node in opening.nodes {
+            self.keep_worker(node, job, account);
+        }
+
+        let reservations = &mut self.indexes.reservations;
+        reservations.gangs.insert(job, opening.at);
+        reservations.served.insert((place.job.tier, account));
     }
 
     /// Number of the job's chunks that could start if workers had room for them.
@@ -459,7 +506,7 @@ impl LoadBalancer {
         let mut spare = later;
         spare.subtract(&need, 1);
         Some(Opening {
-            at,
+            at: self.indexes.reservations.gang_time(view.id).unwrap_or(at),
             lack: missing.dominant_share(&worker.kind.total),
             spare,
             is_preemptible: chunk.is_preemptible,

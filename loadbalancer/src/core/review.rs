@@ -28,10 +28,17 @@ pub struct OverdueSearch {
 }
 
 impl LoadBalancer {
-    /// A worker without GPUs that fits the job, if the job has to spare GPUs.
+    /// A worker without GPUs that fits the job, if the job has to spare GPUs. A job with members
+    /// needs one for each.
     pub(super) fn worker_without_gpus(&self, view: &JobView) -> Option<NodeId> {
         if !view.may_spare_gpus() {
             return None;
+        }
+
+        if view.shape.has_members() {
+            let plain = self.workers_among(view, |kind| kind.total.gpus_milli == 0);
+            let mut healthy = plain.filter(|worker| !is_to_blame(worker, view));
+            return Some(healthy.nth(view.shape.width() as usize - 1)?.node);
         }
 
         let known = view.plain_worker.and_then(|node| self.workers.get(&node));
@@ -66,9 +73,10 @@ impl LoadBalancer {
                 continue;
             }
             let known = view.plain_worker.and_then(|node| self.workers.get(&node));
-            let is_settled = known.is_some_and(|it| {
-                it.is_listed_without_gpus() && it.ends_at().is_none() && !is_to_blame(it, view)
-            });
+            let is_settled = !view.shape.has_members()
+                && known.is_some_and(|it| {
+                    it.is_listed_without_gpus() && it.ends_at().is_none() && !is_to_blame(it, view)
+                });
             if !is_settled && self.worker_without_gpus(view) != view.plain_worker {
                 self.indexes.stale_jobs.insert(*job);
             }

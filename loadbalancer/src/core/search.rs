@@ -210,18 +210,31 @@ impl LoadBalancer {
 
     /// Number of the job's chunks that may be sent to this worker now, if it has so many.
     pub(super) fn count_for(&self, vacancy: &Vacancy<'_>, view: &JobView) -> u64 {
+        let count = self.count_of_runs(vacancy, view);
+        // An assumed room asks only whether the job could use this worker.
+        if count == 0 || !view.shape.has_members() || vacancy.assumed_room.is_some() {
+            return count;
+        }
+        self.gang_with(vacancy.worker.node, view).is_some().into()
+    }
+
+    /// `count_for` without the other workers of a gang.
+    pub(super) fn count_of_runs(&self, vacancy: &Vacancy<'_>, view: &JobView) -> u64 {
         match self.count_on(vacancy, view) {
             0 => 0,
             count => count.min(self.count_by_quotas(view, &vacancy.worker.kind, view.time_limit())),
         }
     }
 
-    /// `count_for` without limits and pools.
+    /// `count_of_runs` without limits and pools.
     pub(super) fn count_on(&self, vacancy: &Vacancy<'_>, view: &JobView) -> u64 {
         self.count_step();
         let worker = vacancy.worker;
         let mut count = vacancy.count_by_room(view);
         if count == 0 || !self.may_run(worker, view) {
+            return 0;
+        }
+        if view.shape.has_members() && !self.has_room_for_peers(worker, view) {
             return 0;
         }
         // Checkups count towards no share or limit, so many of them could take all slots.
@@ -376,7 +389,8 @@ impl LoadBalancer {
         }
 
         let mut looks = self.looks_by_quotas(account, shape, &vacancy.worker.kind);
-        if limits != AllowedLimits::ALL || vacancy.worker.failing_for(account).is_some() {
+        let is_failing = vacancy.worker.failing_for(account).is_some();
+        if limits != AllowedLimits::ALL || is_failing || shape.has_members() {
             looks = looks.min(QUEUE_LOOKS_MAX);
         }
         order
@@ -494,7 +508,7 @@ impl LoadBalancer {
 
     /// The workers of each kind that have room for this shape, the best fit first. A placed job has
     /// its nodes instead.
-    fn with_room<'a>(
+    pub(super) fn with_room<'a>(
         &'a self,
         shape: &'a JobShape,
         kinds: impl Iterator<Item = (&'a Rc<WorkerKind>, &'a KindView)>,

@@ -31,17 +31,26 @@ impl LoadBalancer {
         behind: Option<u32>,
         is_backfill: bool,
     ) -> u64 {
+        let (range, attempt) = self.take_chunks(node, job, count_max);
+        self.send_chunks(node, job, range, attempt, behind, is_backfill);
+        range.count.into()
+    }
+
+    /// Chooses at most `count_max` unheld chunks for a worker, and returns them with their attempt.
+    pub(super) fn take_chunks(
+        &mut self,
+        node: NodeId,
+        job: JobId,
+        count_max: u64,
+    ) -> (ChunkRange, u32) {
         let is_probe = self
             .slowing(&self.workers[&node], &self.log.jobs[&job])
             .is_some();
         let chosen = self.choose_chunks(job, node).map(ChosenChunks::range);
-        let epoch = self.epoch().expect("only a primary assigns");
-        let sealer = self.sealer(node);
         let worker = self
             .workers
             .get_mut(&node)
             .expect("the worker is registered");
-        let to = worker.peer.expect("the chosen worker is connected");
         let view = self
             .log
             .jobs
@@ -60,7 +69,25 @@ impl LoadBalancer {
         let run = chosen
             .or_else(|| view.next_in_order(node, is_choosy))
             .expect("the job waits");
-        let (range, attempt) = view.take_unheld(run, count_max);
+        view.take_unheld(run, count_max)
+    }
+
+    /// Sends chunks from `take_chunks` to a worker that has room for them.
+    pub(super) fn send_chunks(
+        &mut self,
+        node: NodeId,
+        job: JobId,
+        range: ChunkRange,
+        attempt: u32,
+        behind: Option<u32>,
+        is_backfill: bool,
+    ) {
+        let epoch = self.epoch().expect("only a primary assigns");
+        let sealer = self.sealer(node);
+        let worker = self.workers.get_mut(&node).expect("it was chosen");
+        let to = worker.peer.expect("the chosen worker is connected");
+        let view = self.log.jobs.get_mut(&job).expect("it was chosen");
+
         let need = view.need_on(&worker.kind);
         let room = if behind.is_some() {
             u64::MAX
@@ -105,7 +132,6 @@ impl LoadBalancer {
         self.record_data(node, job, range);
         self.schedule_resend(node);
         self.touch_job(job);
-        range.count.into()
     }
 
     fn sealer(&self, worker: NodeId) -> Sealer {

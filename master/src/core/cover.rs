@@ -211,7 +211,7 @@ impl Core {
             costs,
             running: self
                 .presence
-                .running_count(job.job)
+                .running_count(job)
                 .min(counts.waiting + counts.stopping),
             started_at: runs().map(|run| run.started_at).min(),
             ready: job.ready_count(),
@@ -239,7 +239,7 @@ impl Core {
 
     /// The budget that keeps a job from starting another chunk.
     pub(super) fn lacking_budget(&self, job: &AcceptedJob) -> Option<BudgetRecord> {
-        let has_spare = self.presence.running_count(job.job) < job.covered_count();
+        let has_spare = self.presence.running_count(job) < job.covered_count();
         let lacking = match self.planned(job.job).lacks {
             Some(Source::Budget(holder, unit)) if !has_spare => {
                 self.state.usage.budget(holder, unit)

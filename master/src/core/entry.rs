@@ -10,6 +10,7 @@ mod message;
 mod request;
 
 use raft::eraftpb::{Entry, EntryType};
+use wire::gang::MemberReport;
 use wire::record::{AdmittedKey, ChunkItem, StoredFile, records, records_bytes};
 use wire::{
     BootNonce, BuildName, ClientKey, DecodeError, JobId, NodeId, Reader, Record, Writer,
@@ -85,6 +86,7 @@ enum LeaderRequest<'a> {
         #[bilrost(encoding(plainbytes))]
         items: &'a [u8],
         wait_ms: u64,
+        members: Vec<MemberReport>,
     },
     #[bilrost(17)]
     GiveUp(GiveUp),
@@ -214,6 +216,7 @@ impl LeaseList<'_> {
             number: self.number,
             items: records_bytes(self.items),
             wait_ms: self.wait_ms,
+            members: self.members.clone(),
         }
         .frame()
     }
@@ -331,12 +334,14 @@ impl<'a> LogRequest<'a> {
                 number,
                 items,
                 wait_ms,
+                members,
             } => Self::Lease(LeaseList {
                 worker,
                 boot,
                 number,
                 items: records(items)?,
                 wait_ms,
+                members,
             }),
             LeaderRequest::GiveUp(give_up) => Self::GiveUp(give_up),
             LeaderRequest::StoreSecret(secret) => Self::StoreSecret(Box::new(secret)),

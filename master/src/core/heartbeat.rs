@@ -103,6 +103,10 @@ impl Core {
         let mut survivors = Vec::new();
         for run in self.presence.running_on(worker) {
             let job = &self.state.jobs[&run.job];
+            if job.has_members() {
+                continue;
+            }
+
             let rivals: Vec<&ReportedRun> = self
                 .presence
                 .runs_in(run.job, ChunkRange::one(run.chunk))

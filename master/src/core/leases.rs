@@ -3,19 +3,21 @@
 //! A lease counts from the sending of its request, and the wait from its arrival or later. So a run
 //! is frozen before it is given up. See `doc/decisions/0030-leases.md`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use wire::gang::{GangStart, GangState, GangStates, MemberEnd};
 use wire::record::{ChunkItem, holding, records_bytes};
-use wire::{ChunkRange, Duration, ErrorCode, FixedPart, Instant, Kind, LeaseReply};
+use wire::{
+    ChunkRange, Duration, ErrorCode, FixedPart, GangChanged, Instant, Kind, LeaseReply, Record,
+    WallTime,
+};
 
 use super::Core;
 use super::backlog::RequestKey;
 use super::entry::GiveUp;
 use super::event::{ErrorReply, LogLevel, Turn};
-use super::state::{AcceptedJob, WorkerBoot};
+use super::state::{AGE_DIVISOR, AcceptedJob, WorkerBoot};
 
-/// A run that is not leased waits this part of its age.
-const AGE_DIVISOR: u32 = 10;
 /// A longer time between two ticks means that this master did not run, and so could not receive.
 const TICK_GAP_MAX: Duration = Duration::from_secs(1);
 
@@ -53,7 +55,7 @@ impl Core {
 
     /// The silence after which a run of this age is given up.
     pub(super) fn wait_for(&self, job: &AcceptedJob, age: Duration) -> Duration {
-        if job.settings.is_leased {
+        if job.settings.forbids_overlap {
             return self.wait_max();
         }
         (age / AGE_DIVISOR).clamp(self.config.timings.grace_ms, self.wait_max())
@@ -78,7 +80,7 @@ impl Core {
             .leases
             .silent_since
             .iter()
-            .filter_map(|(holder, since)| self.give_up_of(*holder, now.since(*since)))
+            .filter_map(|(holder, since)| self.give_up_of(*holder, now.since(*since), turn.wall))
             .collect();
         for give_up in due {
             let worker = give_up.worker;
@@ -91,7 +93,7 @@ impl Core {
         }
     }
 
-    fn give_up_of(&self, holder: WorkerBoot, silence: Duration) -> Option<GiveUp> {
+    fn give_up_of(&self, holder: WorkerBoot, silence: Duration, wall: WallTime) -> Option<GiveUp> {
         let WorkerBoot { worker, boot } = holder;
         // A worker registers only after the processes of its earlier boots have ended.
         let record = self.state.nodes.get(&worker);
@@ -104,7 +106,7 @@ impl Core {
         };
 
         let mut runs = self.state.held_by(holder);
-        let is_due = runs.any(|(_, _, run)| run.wait_ms <= silence_ms);
+        let is_due = runs.any(|(job, chunk, run)| job.is_overdue(chunk, run, silence_ms, wall));
         is_due.then_some(GiveUp {
             worker,
             boot,
@@ -124,8 +126,10 @@ impl Core {
         }
 
         let mut items = Vec::new();
+        let mut gangs = GangStates::default();
         let mut wait_ms = None;
         for (job, chunk, holder) in self.state.held_by(to) {
+            gangs.all.extend(self.gang_state(job, chunk, to));
             if job.settings.is_leased {
                 let range = ChunkRange::one(chunk);
                 items.push(ChunkItem::new(
@@ -145,6 +149,48 @@ impl Core {
             num_items: items.len() as u32,
             ..LeaseReply::DEFAULT
         };
-        Ok(reply.frame(self.config.node, records_bytes(&items)))
+        let body = [records_bytes(&items), &gangs.to_record()].concat();
+        Ok(reply.frame(self.config.node, &body))
+    }
+
+    /// `None` unless the boot is a member of a gang that has started.
+    fn gang_state(&self, job: &AcceptedJob, chunk: u32, to: WorkerBoot) -> Option<GangState> {
+        let gang = job.gangs.get(&chunk)?;
+        let rank = gang.rank_of(to)?;
+
+        let mut ends = Vec::new();
+        if rank == 0 && gang.holders().count() == 1 {
+            let others = gang.members[1..].iter();
+            ends.extend(others.map(|it| MemberEnd { result: it.result }));
+        }
+
+        let addresses = gang.members.iter().map(|member| &member.address);
+        let nonces = addresses.clone().map(|address| address.nonce);
+        Some(GangState {
+            job: job.job,
+            chunk,
+            attempt: gang.members[rank].holder.attempt,
+            start: GangStart {
+                rank: rank as u32,
+                members: addresses.cloned().collect(),
+                secret: content::gang_secret(&self.config.receipt_key, nonces),
+            },
+            phase: gang.phase,
+            ends,
+        })
+    }
+
+    /// Makes these workers ask for the state of their gangs. Otherwise they do so at their next
+    /// heartbeat.
+    pub(super) fn announce_gangs(&self, members: &BTreeSet<WorkerBoot>, turn: &mut Turn<'_>) {
+        for &WorkerBoot { worker, boot } in members {
+            if let Some(to) = self.outputs.peer_of(worker) {
+                let changed = GangChanged {
+                    boot,
+                    ..GangChanged::DEFAULT
+                };
+                turn.send(to, changed.frame(turn.node, b""));
+            }
+        }
     }
 }

@@ -641,6 +641,7 @@ impl Core {
             self.announce_keys(turn);
         }
         if self.is_ready() {
+            self.announce_gangs(&applied.members, turn);
             self.archiver.on_events(
                 &applied.events,
                 &self.state,

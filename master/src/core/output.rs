@@ -256,6 +256,14 @@ impl OutputRelay {
         };
         let number = self.keep(read)?;
         turn.send(to, request.forwarded(turn.node, number, attempt));
+
+        // All members get a signal. Only the answer of member 0 is passed on.
+        if let ChunkRequest::Signal(_) = request {
+            let others = job.workers_of(chunk).into_iter().skip(1);
+            for to in others.filter_map(|worker| self.peer_of(worker)) {
+                turn.send(to, request.forwarded(turn.node, number, attempt));
+            }
+        }
         Ok(())
     }
 

@@ -324,8 +324,8 @@ impl Presence {
     pub(super) fn forget(&mut self, worker: NodeId, state: &State) {
         let mut runs = self.take_runs(worker);
         runs.retain(|(job, chunk), _| {
-            let holder = state.jobs.get(job).and_then(|job| job.holders.get(chunk));
-            holder.is_some_and(|holder| holder.of.worker == worker)
+            let job = state.jobs.get(job);
+            job.is_some_and(|job| job.holders_of(*chunk).any(|it| it.of.worker == worker))
         });
         if !runs.is_empty() {
             self.put_runs(worker, runs);
@@ -421,8 +421,9 @@ impl Presence {
     }
 
     /// Number of a job's chunks that run, according to the last heartbeats.
-    pub(super) fn running_count(&self, job: JobId) -> u64 {
-        self.jobs.get(&job).copied().unwrap_or(0)
+    pub(super) fn running_count(&self, job: &AcceptedJob) -> u64 {
+        let runs = self.jobs.get(&job.job).copied().unwrap_or(0);
+        runs.div_ceil(job.width())
     }
 
     /// The CPU time of a running chunk so far, in microseconds.
@@ -471,7 +472,8 @@ impl Presence {
             .map(|(job, chunk, worker)| &self.workers[worker].runs[&(*job, *chunk)])
     }
 
-    /// The runs of a job that count, by chunk. If a chunk has two, this is the older one.
+    /// The runs of a job that count, by chunk. If a chunk has two, this is the older one. Of a gang,
+    /// it is member 0.
     pub(super) fn runs_of(
         &self,
         job: &AcceptedJob,
@@ -479,7 +481,7 @@ impl Presence {
     ) -> BTreeMap<u32, ReportedRun> {
         let mut runs = BTreeMap::new();
         for run in self.runs_in(job.job, within) {
-            if run.is_current(job) {
+            if run.is_current(job) && job.is_led_by(run.chunk, run.worker) {
                 let oldest = runs.entry(run.chunk).or_insert(*run);
                 if run.seniority() < oldest.seniority() {
                     *oldest = *run;

@@ -455,8 +455,8 @@ fn dispatch_snapshot(state: &State) -> Vec<LogEvent<'_>> {
     live.sort_unstable_by_key(|job| job.number);
     for job in live {
         events.extend(job_snapshot(state, job, &job.frame));
-        for (chunk, holder) in &job.holders {
-            events.push(job.leased_event(*chunk, holder));
+        for (chunk, holder) in job.started_holders(job.range()) {
+            events.push(job.leased_event(chunk, holder));
         }
     }
     events

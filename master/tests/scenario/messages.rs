@@ -123,6 +123,7 @@ pub fn a_finished_chunk(chunk: u32, result: ChunkResult) -> wire::record::ChunkR
         attempt: 1,
         failures: 0,
         stops: 0,
+        members: Vec::new(),
         node,
         started_at: None,
         finished_at: None,

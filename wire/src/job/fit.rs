@@ -133,6 +133,16 @@ impl JobShape {
         }
     }
 
+    /// True if the runs of its chunks are the members of gangs.
+    pub fn has_members(&self) -> bool {
+        self.requirements.members.is_some()
+    }
+
+    /// See `Requirements::width`.
+    pub fn width(&self) -> u64 {
+        self.requirements.width()
+    }
+
     /// The least that a chunk holds on any worker.
     pub fn resources(&self) -> Resources {
         Resources {
@@ -359,7 +369,8 @@ impl<'a> JobDemand<'a> {
         ];
 
         let is_short = move |(name, amount): &(&String, &u64)| {
-            let sizes = [total.named.get(*name), pools.get(*name)];
+            let for_each = pools.get(*name).map(|size| size / shape.width());
+            let sizes = [total.named.get(*name), for_each.as_ref()];
             sizes
                 .into_iter()
                 .flatten()
@@ -431,6 +442,15 @@ impl<'a> JobDemand<'a> {
             self.remark(common, judged.iter().map(|(worker, _)| *worker))
         };
         Some(format!("{nobody} has {}{remark}", self.need_text(common)))
+    }
+
+    /// Explains why so many fitting workers are too few for a chunk. `None` if they are enough. For
+    /// none at all, see `refusal`.
+    pub fn lack_of_workers(&self, fitting: usize) -> Option<String> {
+        let width = self.shape.width();
+        (1..width).contains(&(fitting as u64)).then(|| {
+            format!("a chunk needs {width} workers at once, but only {fitting} can run it")
+        })
     }
 
     /// Names what the job needs, as the object of "has".

@@ -14,7 +14,8 @@ use super::{FILE_COLUMN, JobSpec, LINE_COLUMN, TableRow};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "unknown placeholder '{name}' in '{value}' (known: %{{JOB}}, %{{CHUNK}}, %{{ATTEMPT}}, %{{RESTARTS}}, %{{NODE}}, \
-     %{{CHUNK_ID}}, %{{CPUS}}, %{{GPUS}}, numbers with leading zeros such as %{{CHUNK:4}}, and %% for a percent sign)"
+     %{{CHUNK_ID}}, %{{CPUS}}, %{{GPUS}}, %{{HOST}}, %{{HOSTS}}, %{{HOST_CPUS}}, \
+     numbers with leading zeros such as %{{CHUNK:4}}, and %% for a percent sign)"
 )]
 pub struct PlaceholderError {
     pub name: String,
@@ -40,6 +41,19 @@ pub struct PlaceholderValues<'a> {
     pub cpus: u32,
     /// The indexes of its GPUs on the machine.
     pub gpus: &'a [usize],
+    /// The hosts of the chunk's members, or the only one of a plain run.
+    pub hosts: &'a [ChunkHost],
+    /// The position of this run in `hosts`.
+    pub rank: usize,
+}
+
+/// A machine of a chunk.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ChunkHost {
+    /// A name or an address that the chunk's programs can resolve.
+    pub name: String,
+    /// The CPUs that the chunk holds there, rounded up.
+    pub cpus: u32,
 }
 
 /// The names that a job replaces.
@@ -296,6 +310,18 @@ impl PlaceholderValues<'_> {
             "RESTARTS" => self.attempt.saturating_sub(1).into(),
             "CPUS" => self.cpus.into(),
             "NODE" if width == 0 => return Some(self.node.to_owned()),
+            "HOST" if width == 0 => {
+                let host = self.hosts.get(self.rank);
+                return Some(host.map_or(self.node, |host| &host.name).to_owned());
+            }
+            "HOSTS" if width == 0 => {
+                let names: Vec<&str> = self.hosts.iter().map(|host| &*host.name).collect();
+                return Some(names.join(","));
+            }
+            "HOST_CPUS" if width == 0 => {
+                let cpus: Vec<u32> = self.hosts.iter().map(|host| host.cpus).collect();
+                return Some(crate::gang::counts_text(&cpus));
+            }
             "GPUS" if width == 0 => {
                 let indexes: Vec<String> = self.gpus.iter().map(usize::to_string).collect();
                 return Some(indexes.join(","));

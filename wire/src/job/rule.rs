@@ -6,6 +6,7 @@ use super::{
     ResultInput, TableFactor, check_placeholders,
 };
 use crate::array::Repetition;
+use crate::gang::MEMBERS_MAX;
 use crate::resources::{WHOLE, check_word, thousandths_text};
 use crate::stream::ClientStdin;
 use crate::tree::check_name;
@@ -79,6 +80,8 @@ pub enum SpecError {
     NotUsed { job: JobId },
     #[error("a chunk needs more than 0 cpus")]
     NoCpu,
+    #[error("--nodes is {members}, but must be from 1 to {MEMBERS_MAX}")]
+    Members { members: u32 },
     #[error("{0}")]
     Requirement(String),
     /// Options that cannot be used together.
@@ -112,6 +115,7 @@ impl JobSpec {
             return Err(SpecError::NoCpu);
         }
 
+        self.check_members()?;
         self.check_command(body)?;
         self.check_inputs(body)?;
         self.check_project()?;
@@ -156,6 +160,42 @@ impl JobSpec {
 
         check_size("the job's name", self.name.len(), limit::NAME_SIZE_MAX)?;
         no_nul("name", &self.name)
+    }
+
+    fn check_members(&self) -> Result<(), SpecError> {
+        let is_on_each = self.command.is_on_each;
+        let Some(members) = self.requirements.members else {
+            if is_on_each {
+                return Err(SpecError::Conflict("--on-each needs --nodes".into()));
+            }
+            return Ok(());
+        };
+        if !(1..=MEMBERS_MAX).contains(&members) {
+            return Err(SpecError::Members { members });
+        }
+
+        let client_stdin = self.inputs.client_stdin;
+        let has_terminal = matches!(client_stdin, ClientStdin::Terminal(_));
+        let conflicts = [
+            (self.inputs.image.is_some(), "--image"),
+            (self.payment.is_some(), "a fund that pays for the job"),
+            (self.redundancy.is_some(), "--redundancy"),
+            (self.cache.is_some(), "--cache"),
+            (
+                self.outputs.save_every_ms.is_some(),
+                "--save-every: keep checkpoints in a shared --cwd",
+            ),
+            (is_on_each && has_terminal, "both --on-each and --pty"),
+            (client_stdin == ClientStdin::Socket, "an executor"),
+            (self.command.is_noop, "--noop"),
+            (self.is_transfer(), "a transfer"),
+        ];
+        match conflicts.into_iter().find(|(applies, _)| *applies) {
+            Some((_, other)) => Err(SpecError::Conflict(format!(
+                "--nodes cannot be used with {other}"
+            ))),
+            None => Ok(()),
+        }
     }
 
     fn check_tags(&self) -> Result<(), String> {

@@ -200,7 +200,18 @@ impl JobSpec {
             || self.redundancy.is_some()
             || additions.copy.is_some()
             || additions.service.is_some();
-        !is_exempt && (self.shares_paths() || self.retry.crash_limit <= 1)
+        !is_exempt && (self.forbids_overlap() || self.requirements.members.is_some())
+    }
+
+    /// True if a run must be known to be gone before the next attempt of its chunk starts.
+    pub fn forbids_overlap(&self) -> bool {
+        self.shares_paths() || self.retry.crash_limit <= 1
+    }
+
+    /// True for a job of `sbatch` or `srun`.
+    pub fn is_of_slurm(&self) -> bool {
+        let variables = &self.command.chunk_environment;
+        variables.contains_key(&b"SLURM_JOB_ID"[..])
     }
 
     /// The option that keeps the job off the workers of other accounts, which show it neither their
@@ -259,6 +270,9 @@ pub struct Invocation {
     /// The prefixes of the owner's stores whose settings transfers get. Programs never do.
     #[bilrost(9)]
     pub stores: BTreeSet<String>,
+    /// All members of a chunk run the program, instead of only member 0.
+    #[bilrost(10)]
+    pub is_on_each: bool,
 }
 
 impl Invocation {
@@ -476,6 +490,17 @@ pub struct Requirements {
     /// A chunk runs only while no other needs its room. Limits of CPUs and GPUs do not apply to it.
     #[bilrost(8)]
     pub is_preemptible: bool,
+    /// Number of workers on which each chunk has a member. All other amounts are those of one
+    /// member. `None` = a chunk is a plain run.
+    #[bilrost(9)]
+    pub members: Option<u32>,
+}
+
+impl Requirements {
+    /// Number of workers that a chunk needs at once.
+    pub fn width(&self) -> u64 {
+        self.members.unwrap_or(1).max(1).into()
+    }
 }
 
 /// A signal that a program gets before its time limit, so that it can save its state.

@@ -683,6 +683,20 @@ pub struct ChunkRecord {
     /// Chunks that have not ended: number of attempts that were requeued, preempted or interrupted.
     #[bilrost(10)]
     pub stops: u32,
+    /// The workers of its members, by rank. Empty if it has none, or they are no longer known.
+    #[bilrost(tag(11), encoding(packed))]
+    pub members: Vec<NodeId>,
+}
+
+impl ChunkRecord {
+    /// `members` if they are known, or else `node`.
+    pub fn workers(&self) -> &[NodeId] {
+        if self.members.is_empty() {
+            self.node.as_slice()
+        } else {
+            &self.members
+        }
+    }
 }
 
 /// The masters' record of a file.

@@ -427,11 +427,12 @@ impl Worker {
 
         self.remove_queued(job, range, now);
         // Outputs of killed chunks are still uploaded and reported, because the masters record them
-        // too.
+        // too. Without the result of a member, its gang would keep no files.
+        let has_members = self.jobs.has_members(job);
         self.results.drop_range(
             job,
             range,
-            |ended| ended.kept.is_none(),
+            |ended| ended.kept.is_none() && !has_members,
             &mut self.jobs,
             now,
             actions,

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use wire::credit::{
-    CREDIT_CHUNKS_MAX, Credit, CreditReport, JobCredit, PREFETCH_TIME, PreemptibleRun,
-    fails_account,
+    CREDIT_CHUNKS_MAX, Credit, CreditReport, JobCredit, OPEN_ENDED_AGE_MIN, PREFETCH_TIME,
+    PreemptibleRun, fails_account,
 };
 use wire::{Duration, Instant, JobId, Record};
 
@@ -89,6 +89,7 @@ impl Worker {
                 .get(&id)
                 .is_none_or(|long| long * 2 <= job.running)
                 && !job.need.is_preemptible
+                && !job.shape.has_members()
                 && !self.streaks.is_failing(job.need.account, id);
             let counted = jobs.remove(&id).unwrap_or_default();
             credit.jobs.push(JobCredit {
@@ -117,6 +118,9 @@ impl Worker {
             let credit = jobs.entry(run.job).or_default();
             credit.held.add(&self.slots.need_of(run.run).resources, 1);
             credit.ends_at.extend(ends_at);
+            if ends_at.is_none() && OPEN_ENDED_AGE_MIN <= now.since(run.started_at) {
+                credit.open_ended.push(run.started_at);
+            }
             credit.has_succeeded |= now.since(run.started_at) >= PROVEN_AGE;
             credit.backfilled += u32::from(run.origin.time_limit_max.is_some());
 
@@ -160,6 +164,7 @@ impl Worker {
             }
             let can_start = u64::from(holding) <= fitting
                 && self.ends_in_time(job, now)
+                && (!job.shape.has_members() || self.has_room_for_copy(job))
                 && !(job.is_leased && self.lease.is_cut_off);
 
             let ends_at = job.end_after(queued.since, queued.origin);

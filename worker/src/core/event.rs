@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 pub use sandbox::outcome::{RunEnd, Usage};
 use wire::AccountId;
+use wire::gang::{GangStart, MemberAddress, MemberEnd};
 use wire::health::DiskSpace;
 use wire::job::{CacheMark, JobAdditions, JobBody, JobSpec};
 use wire::owner::{USER_ID_FIRST, UserRefusal};
@@ -310,6 +311,16 @@ pub enum Event<'a> {
         job: JobId,
         by: Disturbance,
     },
+    /// Answers `BindPorts`. `None` = they could not be bound.
+    PortsBound {
+        job: JobId,
+        chunk: u32,
+        address: Option<MemberAddress>,
+    },
+    /// The outputs of the other members are missing from this run's. `Uploaded` follows.
+    MergeFailed {
+        run: u64,
+    },
     /// The key of a run is known. If it is reused, `Exited` follows without a program.
     Keyed {
         run: u64,
@@ -479,6 +490,18 @@ pub enum Action {
     RemoveJob {
         job: JobId,
     },
+    /// Reserve the ports of a member with so many CPUs, until its program starts. Answered by
+    /// `PortsBound`.
+    BindPorts {
+        job: JobId,
+        chunk: u32,
+        cpus: u32,
+    },
+    /// Release these ports, if they are still reserved.
+    ClosePorts {
+        job: JobId,
+        chunk: u32,
+    },
     /// Start the program of a chunk. Answered by `Exited` or `StartFailed`.
     Start {
         slot: SlotIndex,
@@ -497,6 +520,8 @@ pub enum Action {
         /// The program is frozen from this time on, in microseconds of `CLOCK_BOOTTIME`. `None` =
         /// never.
         lease_end: Option<u64>,
+        /// Set for a member. The outputs of member 0 are kept even if they are empty.
+        gang: Option<Box<GangStart>>,
     },
     /// Moves the `lease_end` of a run, and thaws the run if it is frozen.
     Renew {
@@ -568,6 +593,14 @@ pub enum Action {
     Upload {
         job: JobId,
         run: u64,
+    },
+    /// Like `Upload`, after adding the outputs of the members from rank 1 on. If one of them has no
+    /// result, only the streams are kept.
+    Merge {
+        job: JobId,
+        run: u64,
+        ends: Vec<MemberEnd>,
+        is_success: bool,
     },
     /// Delete the collected outputs.
     Release {

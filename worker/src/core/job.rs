@@ -113,6 +113,10 @@ impl WorkerJobs {
             .is_some_and(|job| job.seed_peer.is_some())
     }
 
+    pub(super) fn has_members(&self, job: JobId) -> bool {
+        self.at(job).is_some_and(|job| job.shape.has_members())
+    }
+
     pub(super) fn has_noops(&self) -> bool {
         self.jobs
             .values()
@@ -230,11 +234,13 @@ impl Worker {
     pub(super) fn can_ever_run(&self, job: &WorkerJob) -> bool {
         let shape = &job.shape;
         let owner = job.need.account;
+        let names = shape.requirements.named.keys();
+        let pools = names.map(|name| (name.clone(), u64::MAX)).collect();
         let demand = JobDemand {
             shape,
             owner,
             time_limit: None,
-            pools: &shape.requirements.named,
+            pools: &pools,
         };
         let facts = WorkerFacts {
             node: self.settings.node,

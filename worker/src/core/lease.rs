@@ -6,10 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use wire::gang::{GangStates, MemberReport, MemberReports};
 use wire::limit::LEASES_PER_REQUEST_MAX;
 use wire::record::{ChunkItem, holding, records_bytes, records_of};
 use wire::{
     Cause, ChunkRange, Duration, FixedPart, Instant, JobId, LeaseReply, LeaseRequest, PeerId,
+    Record,
 };
 
 use super::Worker;
@@ -58,6 +60,8 @@ pub(super) struct Lease {
     pub(super) is_over: bool,
     /// True if the leader's last heartbeat has asked for a request.
     pub(super) is_holder: bool,
+    /// True if a gang has changed since the last request, here or in the log.
+    pub(super) has_news: bool,
     /// True from when a leased chunk has waited too long for a leader until there is one. Other
     /// workers may reach it, so this one gives its leased chunks back and takes no new ones.
     pub(super) is_cut_off: bool,
@@ -79,7 +83,7 @@ impl Lease {
             })
     }
 
-    pub(super) fn on_started(&mut self, job: JobId, chunk: u32) {
+    pub(super) fn drop_claim(&mut self, job: JobId, chunk: u32) {
         self.claims.remove(&(job, chunk));
     }
 
@@ -148,7 +152,7 @@ impl Worker {
         self.update_claims();
         let mut claims = self.lease.claims.values();
         if self.lease.answered == self.lease.sent
-            && claims.any(|claim| claim.state == ClaimState::Unsent)
+            && (self.lease.has_news || claims.any(|claim| claim.state == ClaimState::Unsent))
         {
             self.request_lease(now, actions);
         }
@@ -168,7 +172,8 @@ impl Worker {
         let mut waiting = BTreeMap::<JobId, u32>::new();
         for queued in self.queue.entries() {
             let job = self.jobs.at(queued.job).expect("it has chunks");
-            if !job.is_leased || !is_ready(job) {
+            let lacks_ports = job.shape.has_members() && !self.members.has_ports(queued);
+            if !job.is_leased || !is_ready(job) || lacks_ports {
                 continue;
             }
 
@@ -215,6 +220,7 @@ impl Worker {
 
         let number = self.lease.clock(now).max(self.lease.sent + 1);
         self.lease.sent = number;
+        self.lease.has_news = false;
 
         let mut items = Vec::new();
         for (&(job, chunk), claim) in &mut self.lease.claims {
@@ -232,7 +238,10 @@ impl Worker {
         items.extend(self.slots.runs().map(|(_, run)| running_item(run)));
         items.extend(self.leased_results());
 
-        let frame = self.lease_request(number, &merged(items.into_iter()));
+        let asked = items.iter().filter(|item| item.state == holding::QUEUED);
+        let asked = asked.map(|item| (item.job(), item.range().first)).collect();
+        let members = self.members.reports(&asked);
+        let frame = self.lease_request(number, &merged(items.into_iter()), members);
         actions.push(Action::Send { to: leader, frame });
     }
 
@@ -241,21 +250,32 @@ impl Worker {
         let results = self.results.ended.iter();
         results
             .filter(|((job, _), _)| self.jobs.at(*job).is_some_and(|job| job.is_leased))
-            .filter(|(_, ended)| ended.result.cause != Cause::Canceled)
+            .filter(|((job, _), ended)| {
+                ended.result.cause != Cause::Canceled || self.jobs.has_members(*job)
+            })
             .map(|((job, chunk), ended)| {
                 let range = ChunkRange::one(*chunk);
                 ChunkItem::new(*job, range, ended.attempt, holding::RUNNING)
             })
     }
 
-    fn lease_request(&self, number: u64, items: &[ChunkItem]) -> Vec<u8> {
+    fn lease_request(
+        &self,
+        number: u64,
+        items: &[ChunkItem],
+        members: Vec<MemberReport>,
+    ) -> Vec<u8> {
         let request = LeaseRequest {
             request: number,
             boot: self.settings.boot,
             num_items: items.len() as u32,
             ..LeaseRequest::DEFAULT
         };
-        request.frame(self.settings.node, records_bytes(items))
+        let members = MemberReports { all: members }.to_record();
+        request.frame(
+            self.settings.node,
+            &[records_bytes(items), &members].concat(),
+        )
     }
 
     /// The messages that release the chunks of this boot. No program may be left. Chunks that have
@@ -270,7 +290,7 @@ impl Worker {
         let runs = self.slots.runs().map(|(_, run)| running_item(run));
         let kept = merged(runs.chain(self.leased_results()).filter(runs_once));
 
-        let frame = self.lease_request(self.lease.sent + 1, &kept);
+        let frame = self.lease_request(self.lease.sent + 1, &kept, Vec::new());
         let masters = self.masters.recipients().into_iter();
         masters.map(|to| (to, frame.clone())).collect()
     }
@@ -287,15 +307,22 @@ impl Worker {
         let Ok(items) = records_of::<ChunkItem>(body, reply.num_items) else {
             return;
         };
+        let Ok(gangs) = GangStates::from_record_lenient(&body[size_of_val(items)..]) else {
+            return;
+        };
         if !is_new || reply.boot != self.settings.boot {
             return;
         }
         self.lease.answered = number;
 
-        let held: HeldAttempts = items
+        let mut held: HeldAttempts = items
             .iter()
             .map(|item| ((item.job(), item.range().first), item.attempt))
             .collect();
+        for gang in gangs.all.iter().filter(|it| self.members.is_outdated(it)) {
+            held.remove(&(gang.job, gang.chunk));
+        }
+        self.members.update(gangs.all);
         self.lease.settle_claims(number, &held);
 
         // The runs that were given up must be dead before the others are thawed.

@@ -208,6 +208,7 @@ impl Worker {
             && self.has_room_for_copy(job)
             && self.ends_in_time(job, now)
             && (!job.is_leased || self.lease.allows(queued))
+            && (!job.shape.has_members() || self.members.gang_of(queued).is_some())
     }
 
     /// Starts the first chunk of the queue's entry at `index`, with these GPUs.
@@ -230,6 +231,9 @@ impl Worker {
         let disturbance =
             (job.staging == StagingState::Failed).then_some(Disturbance::InputMissing);
 
+        let gang = self.members.gang_of(self.queue.at(index));
+        let gang = gang.map(|gang| Box::new(gang.start.clone()));
+
         let Queued {
             job,
             range,
@@ -237,7 +241,7 @@ impl Worker {
             origin,
             since: _,
         } = self.queue.take(index, 1);
-        self.lease.on_started(job, range.first);
+        self.lease.drop_claim(job, range.first);
         self.last_run += 1;
         let run = SlotRun {
             run: self.last_run,
@@ -267,6 +271,9 @@ impl Worker {
         let cpus = self.cpus.choose(run.run, cpus_milli);
         let slot = self.slots.occupy(run, need, gpus.clone());
         self.set_time_limit(slot, now);
+        if gang.as_ref().is_none_or(|gang| gang.rank == 0) {
+            self.expect_save(slot, job, now);
+        }
         actions.push(Action::Start {
             slot,
             run: run.run,
@@ -278,6 +285,7 @@ impl Worker {
             cpus_milli,
             gpus,
             lease_end,
+            gang,
         });
 
         if self
@@ -290,7 +298,6 @@ impl Worker {
                 .set_earlier(Timer::Heartbeat, now + STREAM_REPORT_DELAY);
         }
         self.report_soon(now);
-        self.expect_save(slot, job, now);
         if let Some(peer) = seed_peer {
             self.send_seed_status(peer, job, StatusState::Running, actions);
         }
@@ -458,7 +465,14 @@ impl Worker {
 
         // A run that waits for the retry of its start has no processes, and ends at the next tick.
         let is_paused = self.end_pause(slot, now);
-        if !was_stopped && !has_ended && !is_paused {
+        if was_stopped || has_ended || is_paused {
+            return;
+        }
+
+        // On one worker too, nothing outlives a program that ends by itself.
+        if stop == StopReason::GangFinished {
+            actions.push(Action::Kill { slot, run: number });
+        } else {
             actions.push(Action::Terminate {
                 slot,
                 run: number,
@@ -529,7 +543,7 @@ impl Worker {
         let result = result(end, usage, at, held, job);
         held.result = Some(result);
 
-        let is_stopped = held.stop != StopReason::No;
+        let is_stopped = !matches!(held.stop, StopReason::No | StopReason::GangFinished);
         let has_run = !held.keyed.is_some_and(|keyed| keyed.mark.is_reused);
         let is_held = self.settings.holds_results
             && has_run
@@ -546,7 +560,7 @@ impl Worker {
             Take::Heads
         } else if job.client_stdin == ClientStdin::Socket {
             Take::Streams
-        } else if result.cause == Cause::None {
+        } else if result.cause == Cause::None && held.stop != StopReason::GangStopped {
             Take::Everything
         } else {
             Take::of_failed(job.keep)
@@ -558,6 +572,8 @@ impl Worker {
         if is_stopped {
             self.timers
                 .set(Timer::Deadline(slot), now + COLLECT_TIME_MAX);
+        } else {
+            self.timers.stop(Timer::Deadline(slot));
         }
 
         if self.is_stopping {
@@ -597,7 +613,8 @@ impl Worker {
 
         let known = self.jobs.at_mut(job).expect("a job with chunks is known");
         known.running -= 1;
-        if known.seed_peer.is_none() && !known.shape.is_checkup() {
+        // The failure of a member says little about its worker.
+        if known.seed_peer.is_none() && !known.shape.is_checkup() && !known.shape.has_members() {
             self.streaks
                 .on_ended(known.need.account, &ended_run, &self.slots, now);
             if self.streaks.is_failing(known.need.account, job) {
@@ -678,7 +695,9 @@ impl Worker {
             }
             None => self.results.add(job, ChunkRange::one(chunk), ended),
         }
-        if let Some(run) = ended.kept {
+        if let Some(run) = ended.kept
+            && !self.members.holds_back(job, chunk, run)
+        {
             actions.push(Action::Upload { job, run });
         }
     }
@@ -721,6 +740,7 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
         RunEnd::OutOfMemory | RunEnd::OutputTooLarge => (None, Some(SIGKILL)),
     };
 
+    let is_ended_by_gang = matches!(run.stop, StopReason::GangStopped | StopReason::GangFinished);
     let cause = match run.stop {
         // These causes apply even if the program exited before it was killed.
         StopReason::TimedOut => Cause::Timeout,
@@ -728,11 +748,14 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
             Cause::Interrupted
         }
         StopReason::Overfull => Cause::Policy,
-        StopReason::Requeued => Cause::Requeued,
+        StopReason::Requeued | StopReason::MemberEnded => Cause::Requeued,
         StopReason::WorkerEnded => Cause::WorkerEnded,
         StopReason::OutOfMemory => Cause::Oom,
         StopReason::Canceled => Cause::Canceled,
-        StopReason::No | StopReason::Abandoned => match end {
+        StopReason::No
+        | StopReason::Abandoned
+        | StopReason::GangStopped
+        | StopReason::GangFinished => match end {
             RunEnd::OutOfMemory | RunEnd::OutputTooLarge
                 if run.disturbance == Some(Disturbance::Temporary) =>
             {
@@ -746,6 +769,7 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
             {
                 cause_of(by)
             }
+            RunEnd::Code(_) | RunEnd::Signal(_) if is_ended_by_gang => Cause::None,
             RunEnd::Code(0) => Cause::None,
             RunEnd::Code(_) | RunEnd::NotStarted { .. } => Cause::Exit,
             RunEnd::Signal(_) => Cause::Signal,

@@ -18,6 +18,7 @@ mod cpus;
 mod credit;
 mod disk;
 mod event;
+mod gang;
 mod invariant;
 mod job;
 mod lease;
@@ -126,6 +127,7 @@ pub struct Worker {
     cpus: CpuLoads,
     results: Results,
     lease: Lease,
+    members: gang::Members,
     questions: Questions,
     saves: Saves,
     streaks: Streaks,
@@ -177,6 +179,7 @@ impl Worker {
             cpus: CpuLoads::new(&settings.cpus),
             results: Results::default(),
             lease: Lease::default(),
+            members: gang::Members::default(),
             questions: Questions::default(),
             saves: Saves::new(&settings.left, now),
             streaks: Streaks::default(),
@@ -221,6 +224,12 @@ impl Worker {
                 self.on_stage_failed(job, is_temporary, now, actions)
             }
             Event::UserRefused { job, refusal } => self.on_user_refused(job, refusal, now, actions),
+            Event::PortsBound {
+                job,
+                chunk,
+                address,
+            } => self.on_ports_bound(job, chunk, address, now, actions),
+            Event::MergeFailed { run } => self.on_merge_failed(run),
             Event::Keyed { run, keyed } => self.on_keyed(run, keyed),
             Event::StartFailed { run, trouble, at } => {
                 self.on_start_failed(run, trouble, at, now, actions)
@@ -283,6 +292,7 @@ impl Worker {
         }
 
         self.start_chunks(now, actions);
+        self.review_members(now, actions);
         self.expect_noops(now);
 
         if has_left {
@@ -439,6 +449,9 @@ impl Worker {
                 }
             }
             ToWorker::LeaseReply(reply, body) => self.on_lease_reply(&reply, body, now, actions),
+            ToWorker::GangChanged(changed, _) => {
+                self.lease.has_news |= changed.boot == self.settings.boot
+            }
             ToWorker::ResultConfirmed(confirmed, _) => {
                 self.on_result_confirmed(confirmed.batch, confirmed.index, now, actions);
             }

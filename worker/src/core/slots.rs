@@ -30,6 +30,12 @@ pub(super) enum StopReason {
     OutOfMemory,
     /// The run has missed a file of its view.
     Abandoned,
+    /// The run is member 0, and another member has ended.
+    MemberEnded,
+    /// The run is another member, and its gang is in the phase `Stopping`.
+    GangStopped,
+    /// The same for the phase `Finished`.
+    GangFinished,
     Canceled,
 }
 
@@ -38,6 +44,9 @@ impl StopReason {
     pub(super) fn words(self) -> &'static str {
         match self {
             Self::No | Self::Abandoned | Self::Canceled => "",
+            Self::MemberEnded | Self::GangStopped | Self::GangFinished => {
+                " WITH ANOTHER OF ITS NODES (see zg logs)"
+            }
             Self::TimedOut => " DUE TO TIME LIMIT",
             Self::Overfull => " DUE TO A FULL DISK",
             Self::Requeued | Self::WorkerEnded => " DUE TO JOB REQUEUE",

@@ -3,6 +3,8 @@
 
 pub(super) mod collect;
 pub(super) mod left;
+mod merge;
+mod merged_names;
 pub(super) mod outbox;
 mod output_reader;
 mod upload;
@@ -36,6 +38,8 @@ pub(super) struct OutputState {
     left: Inbox<RunOutputs>,
     uploader: OrderQueue<Arc<RunOutputs>>,
     uploaded: Inbox<Uploaded>,
+    merger: merge::Merger,
+    merged: Inbox<merge::Merged>,
 }
 
 impl OutputState {
@@ -77,7 +81,18 @@ impl OutputState {
         let (left_tx, left) = channel::to_owner(REPORTS_MAX, bell);
         let left_runs = collect_left(directory, limits, now, &left_tx)?;
 
+        let (done, merged) = channel::to_owner(wire::gang::PEERS_MAX as usize, bell);
+        let merger = merge::Merger {
+            directory: directory.clone(),
+            cache: inputs.cache.clone(),
+            supplier: inputs.supplier.clone(),
+            limits,
+            done,
+        };
+
         let outputs = Self {
+            merger,
+            merged,
             limits,
             outbox_memory: 0,
             reader: OutputReader::start(ourselves.node, bell)?,
@@ -93,6 +108,12 @@ impl OutputState {
     fn keep(&mut self, outputs: RunOutputs) {
         self.outbox_memory += outputs.memory();
         self.outbox.insert(outputs.run.id, Arc::new(outputs));
+    }
+
+    /// See `Action::Merge`.
+    pub(super) fn merge(&mut self, run: u64, ends: Vec<wire::gang::MemberEnd>, is_success: bool) {
+        self.merger
+            .start(self.outbox[&run].clone(), ends, is_success);
     }
 
     pub(super) fn upload(&mut self, run: u64) {
@@ -112,6 +133,10 @@ impl Shell {
             self.outputs.keep(outputs);
             self.outputs.upload(run);
         }
+        while let Ok(merged) = self.outputs.merged.try_recv() {
+            self.on_merged(merged)?;
+        }
+
         while let Ok(Uploaded {
             file,
             contents,
@@ -135,6 +160,26 @@ impl Shell {
             self.perform(Action::Send { to: read.to, frame })?;
         }
         self.outputs.uploader.flush();
+        Ok(())
+    }
+
+    /// Replaces the outputs of member 0 with those of its whole gang, and uploads them.
+    fn on_merged(&mut self, merged: merge::Merged) -> Result<(), ShellError> {
+        let run = merged.outputs.run.id;
+        let Some(own) = self.outputs.outbox.remove(&run) else {
+            // The result was dropped meanwhile.
+            for file in merged.outputs.files().filter(|file| file.exists()) {
+                self.discard(file);
+            }
+            return Ok(());
+        };
+
+        self.outputs.outbox_memory -= own.memory();
+        self.outputs.keep(merged.outputs);
+        self.outputs.upload(run);
+        if merged.is_interrupted {
+            self.step(Event::MergeFailed { run })?;
+        }
         Ok(())
     }
 

@@ -11,6 +11,7 @@ pub(super) mod images;
 pub(super) mod isolation;
 mod life;
 pub(super) mod places;
+mod ports;
 pub(super) mod program;
 pub(super) mod runtime;
 mod slot;
@@ -60,6 +61,7 @@ pub(super) struct RunState {
     pub(super) environment: BaseEnvironment,
     /// Reserved containers are reached at this address.
     host: IpAddr,
+    ports: ports::MemberPorts,
     /// Bytes that all programs may use together.
     memory: u64,
     /// When the running programs are measured next.
@@ -75,6 +77,7 @@ impl RunState {
         groups: Groups,
         mount: Option<Arc<Mount>>,
         host: IpAddr,
+        announced_ip: IpAddr,
         sweeper: &mut Sweeper,
     ) -> io::Result<Self> {
         let hidden = hidden_paths(startup);
@@ -92,7 +95,12 @@ impl RunState {
             slots.make_ready(slot, SlotNeeds::idle(level, mount), sweeper)?;
         }
 
-        let environment = BaseEnvironment::new(startup.ourselves.node, &startup.config.name, gpus);
+        let environment = BaseEnvironment::new(
+            startup.ourselves.node,
+            &startup.config.name,
+            announced_ip,
+            gpus,
+        );
         Ok(Self {
             slots,
             level,
@@ -103,6 +111,7 @@ impl RunState {
             users: BTreeMap::new(),
             environment,
             host,
+            ports: BTreeMap::new(),
             isolates,
             memory: settings.memory,
             measure_at: Instant(0),

@@ -134,6 +134,7 @@ impl Shell {
             groups,
             mount,
             host,
+            announcer.ip(),
             &mut sweeper,
         )
         .map_err(slots_failed)?;

@@ -301,7 +301,7 @@ impl Shell {
         }
 
         let current = self.runs.slots.current(slot);
-        let client_stdin = current.run.job.spec.inputs.client_stdin;
+        let client_stdin = current.run.client_stdin();
         let has_engine = current.image.as_ref().is_some_and(|it| it.has_engine());
         let on_failure = move || {
             let _ = reporter.send(StreamReport::StdinFailed { run });
@@ -335,7 +335,15 @@ impl Shell {
         let Some(why) = stdin.failure() else {
             return false;
         };
-        self.runs.slots.current(slot).note = Some(why);
+
+        let current = self.runs.slots.current(slot);
+        let of_member = "only member 0 gets piped standard input, but another one reads it. To give \
+                         all of it to each member, add --stdin -";
+        current.note = Some(if 0 < current.run.rank() {
+            of_member.into()
+        } else {
+            why
+        });
         let by = Disturbance::InputMissing;
         self.pending
             .push_back(Pending::Event(Event::Disturbed { run, by }));

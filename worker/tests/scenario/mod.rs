@@ -560,6 +560,9 @@ impl Scenario {
             Action::Kill { slot, .. } => format!("kill {slot}"),
             Action::Collect { slot, take, .. } => format!("collect {slot} {take:?}"),
             Action::Upload { run, .. } => format!("upload {}", self.chunk_of(*run)),
+            Action::Merge { run, .. } => format!("merge {}", self.chunk_of(*run)),
+            Action::BindPorts { job, chunk, .. } => format!("bind {}.{chunk}", name(*job)),
+            Action::ClosePorts { job, chunk } => format!("close {}.{chunk}", name(*job)),
             Action::Release { run } => format!("release {}", self.chunk_of(*run)),
             Action::OpenStream(request) => match &request.new {
                 Some((_, run, purpose)) => format!("open {purpose:?} to {}", self.chunk_of(*run)),

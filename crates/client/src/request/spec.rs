@@ -87,6 +87,8 @@ impl JobRequest {
             exclude_node,
             exclusive,
             preemptible,
+            nodes,
+            on_each,
             idempotency_key: _,
             cwd,
             stdout,
@@ -129,6 +131,7 @@ impl JobRequest {
             name: name.unwrap_or_default().0,
             array: self.chunks(&table),
             command: Invocation {
+                is_on_each: on_each,
                 replace: replace
                     .map(|text| replaced(text, &arguments, &project))
                     .transpose()?,
@@ -201,6 +204,7 @@ impl JobRequest {
                 excluded_nodes: exclude_node.into_iter().collect(),
                 is_exclusive: exclusive,
                 is_preemptible: preemptible,
+                members: nodes.map(|count| count.0),
             },
             payment: payment(researcher, protocol, referents),
             charge: charge.map(|name| name.0),
@@ -273,9 +277,11 @@ impl JobRequest {
             excluded_nodes,
             is_exclusive,
             is_preemptible,
+            members,
         } = requirements;
         let Invocation {
             mut arguments,
+            is_on_each,
             environment,
             chunk_environment,
             replace,
@@ -412,6 +418,8 @@ impl JobRequest {
             exclude_node: excluded_nodes.into_iter().collect(),
             exclusive: is_exclusive,
             preemptible: is_preemptible,
+            nodes: members.map(Count),
+            on_each: is_on_each,
             idempotency_key: None,
             cwd: cwd.map(Text),
             stdout: stdout.map(Text),

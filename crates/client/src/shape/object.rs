@@ -269,6 +269,9 @@ pub struct ChunkJson {
     pub signal: Option<u8>,
     /// UUID of the worker
     pub node: Option<String>,
+    /// With `nodes`: the UUIDs of the workers of all members, by rank, if they are still known
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub members: Option<Vec<String>>,
     /// process, crun or docker
     pub executor: Option<&'static str>,
     /// For a process: full, user or none

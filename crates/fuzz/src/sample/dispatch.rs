@@ -5,6 +5,9 @@ use wire::credit::{
     Credit, CreditReport, FailureStreak, JobCredit, PreemptibleRun, StreakFailure, WorkerRoom,
 };
 use wire::explanation::Explanation;
+use wire::gang::{
+    GangPhase, GangStart, GangState, GangStates, MemberAddress, MemberReport, MemberReports,
+};
 use wire::job::JobBody;
 use wire::record::{RunLoad, records_bytes};
 use wire::running::encode_running;
@@ -34,6 +37,7 @@ pub(super) fn with_credit(number: u64, holding: u32, rest: &[u8]) -> (Vec<u8>, u
     room.free.subtract(&held, 1);
 
     let job = JobCredit {
+        open_ended: Vec::new(),
         job: JOBS[0],
         holding,
         held,
@@ -234,9 +238,47 @@ pub(super) fn leases() -> Vec<Vec<u8>> {
         ..LeaseReply::DEFAULT
     };
 
+    let changed = wire::GangChanged {
+        boot: BOOT,
+        ..wire::GangChanged::DEFAULT
+    };
+    let [reports, states] = gang_records().map(|record| [records_bytes(items), &record].concat());
     vec![
-        request.frame(WORKER, records_bytes(items)),
-        reply.frame(MASTER, records_bytes(items)),
+        request.frame(WORKER, &reports),
+        reply.frame(MASTER, &states),
+        changed.frame(MASTER, b""),
+    ]
+}
+
+/// The `MemberReports` and the `GangStates` of a gang with one member.
+fn gang_records() -> [Vec<u8>; 2] {
+    let address = MemberAddress {
+        ip: "10.0.0.1".into(),
+        ..MemberAddress::default()
+    };
+    let report = MemberReport {
+        job: JOBS[0],
+        chunk: 0,
+        attempt: 1,
+        address: Some(address.clone()),
+        phase: GangPhase::Running,
+    };
+    let state = GangState {
+        job: JOBS[0],
+        chunk: 0,
+        attempt: 1,
+        start: GangStart {
+            rank: 0,
+            members: vec![address],
+            secret: wire::Hash::NIL,
+        },
+        phase: GangPhase::Stopping,
+        ends: Vec::new(),
+    };
+
+    [
+        MemberReports { all: vec![report] }.to_record(),
+        GangStates { all: vec![state] }.to_record(),
     ]
 }
 

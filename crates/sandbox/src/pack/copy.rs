@@ -106,6 +106,7 @@ pub(super) fn pack(
     if !is_live && order.relocation.is_some() {
         refuse_files_beside(
             &slot_area(order, files, Path::new(""), false)?,
+            order,
             &mut manifest,
         )?;
     }
@@ -121,11 +122,16 @@ pub(super) fn pack(
 }
 
 /// Fails a run that has written to `..`, which is its slot. A sandbox would have refused the write.
-fn refuse_files_beside(slot: &Area, manifest: &mut PackManifest) -> io::Result<()> {
+fn refuse_files_beside(
+    slot: &Area,
+    order: &PackOrder,
+    manifest: &mut PackManifest,
+) -> io::Result<()> {
     for name in slot.names(b"")? {
         let name = name?;
         let mut known = SLOT_DIRECTORIES.iter().chain(&["error", VIEW]);
-        if !known.any(|known| known.as_bytes() == name) {
+        let is_of_agent = order.is_partial && name == wire::gang::AGENT_DIRECTORY.as_bytes();
+        if !is_of_agent && !known.any(|known| known.as_bytes() == name) {
             manifest.fail(format!(
                 "it has created ../{}, which is outside its folder. Write results below the folder",
                 String::from_utf8_lossy(&name)
@@ -170,7 +176,7 @@ fn find<'a, 'm>(
     let mut is_success = order.scope == PackScope::Results;
     for pattern in order.patterns.iter().filter(|_| !is_live) {
         let is_matched = work.is_some_and(|work| finder.add_matches(work, pattern.as_bytes()));
-        if !is_matched && order.scope == PackScope::Results {
+        if !is_matched && order.scope == PackScope::Results && !order.is_partial {
             finder.manifest.fail(format!(
                 "no output matches '{}'",
                 bytes_text(pattern.as_bytes())

@@ -45,7 +45,7 @@ pub struct PackManifest {
 }
 
 impl PackManifest {
-    pub(super) fn note(&mut self, note: String) {
+    pub fn note(&mut self, note: String) {
         if self.notes.len() < NOTES_MAX {
             self.notes.push(note);
         } else {
@@ -54,7 +54,7 @@ impl PackManifest {
     }
 
     /// Records that something is missing from the results.
-    pub(super) fn fail(&mut self, note: String) {
+    pub fn fail(&mut self, note: String) {
         // The first reason is always shown.
         if self.is_incomplete {
             self.note(note);
@@ -68,8 +68,14 @@ impl PackManifest {
         self.fail(format!("'{}' is not kept: {why}", shown(name)));
     }
 
+    /// Restores the order of `files`.
+    pub fn sort(&mut self) {
+        self.files
+            .sort_by(|a, b| components(&a.entry.name).cmp(components(&b.entry.name)));
+    }
+
     /// Writes the manifest at the current position of the pack.
-    pub(super) fn append_to(self, mut pack: &File) -> io::Result<()> {
+    pub fn append_to(self, mut pack: &File) -> io::Result<()> {
         let mut to = Writer::new();
         to.varint(self.error_length)
             .varint(self.is_incomplete.into())

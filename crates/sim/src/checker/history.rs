@@ -62,6 +62,8 @@ struct LeaderTerm {
 
 #[derive(Clone, Debug, Default)]
 pub struct History {
+    /// The boots of which the log has given up a run.
+    given_up: BTreeSet<(wire::NodeId, wire::BootNonce)>,
     pub state: State,
     /// Number of copies that each file should have, if there are enough storage nodes.
     pub copies: u32,
@@ -308,6 +310,12 @@ impl History {
                 .take(record)
                 .expect("the ledger's journal is complete");
         }
+
+        for frame in log::decode_entry(entry).into_iter().flat_map(|it| it.1) {
+            if let Ok(LogRequest::GiveUp(give_up)) = LogRequest::decode(frame) {
+                self.given_up.insert((give_up.worker, give_up.boot));
+            }
+        }
         for event in &applied.events {
             self.on_event(event, index, journal, machines);
             effects.extend(self.released_by(event));
@@ -374,6 +382,7 @@ impl History {
         journal: &RunJournal,
         machines: &[Machine],
     ) {
+        self.check_gangs(event, journal, machines);
         let LogEvent::ChunksEnded { job, state, ranges } = event else {
             return;
         };
@@ -400,6 +409,30 @@ impl History {
             .filter(|_| *state == ChunkState::Finished && is_kept)
         {
             self.check_finished(*job, *range, journal, machines);
+        }
+    }
+
+    fn check_gangs(&self, event: &LogEvent<'_>, journal: &RunJournal, machines: &[Machine]) {
+        let job = event.job().and_then(|job| self.state.jobs.get(&job));
+        let Some(job) = job.filter(|job| job.has_members()) else {
+            return;
+        };
+
+        let ranges = match event {
+            LogEvent::ChunksWaiting { ranges, .. }
+            | LogEvent::ChunksEnded {
+                ranges,
+                state: ChunkState::Finished | ChunkState::Failed,
+                ..
+            } => ranges,
+            LogEvent::JobEnded { .. } => &vec![job.range()],
+            _ => return,
+        };
+        for range in ranges {
+            super::gangs::check_attempts(job, *range, journal, |run| {
+                self.given_up.contains(&(run.worker, run.boot))
+                    || machines[run.host.0].generation != self.state.generation()
+            });
         }
     }
 
@@ -438,8 +471,11 @@ impl History {
             );
 
             let last = journal.of_chunk(job, chunk).last();
+            let known = &self.state.jobs[&job];
             assert!(
-                !self.state.jobs[&job].settings.is_leased || last.as_ref().is_some_and(is_it),
+                !known.settings.is_leased
+                    || known.has_members()
+                    || last.as_ref().is_some_and(is_it),
                 "chunk {chunk} of job {job} is finished, but {last:?} has used its files since"
             );
         }

@@ -20,14 +20,17 @@ pub fn check(machines: &[Machine], journal: &RunJournal, history: &History, now:
         }
 
         let last = journal.of_chunk(run.job, run.chunk).last();
-        assert_eq!(last, Some(run), "a run is active beside a later one");
+        let is_of_gang = last.is_some_and(|last| journal.gang_of(run).contains(&last));
+        assert!(
+            last == Some(run) || is_of_gang,
+            "{run:?} is active beside a later one: {last:?}"
+        );
 
         let job = history.state.jobs.get(&run.job);
-        let holder = job.and_then(|job| job.holders.get(&run.chunk));
-        let holder = holder.map(|holder| (holder.of.worker, holder.of.boot, holder.attempt));
-        assert_eq!(
-            holder,
-            Some((run.worker, run.boot, run.attempt)),
+        let holders = job.into_iter().flat_map(|job| job.holders_of(run.chunk));
+        let mut holders = holders.map(|it| (it.of.worker, it.of.boot, it.attempt));
+        assert!(
+            holders.any(|holder| holder == (run.worker, run.boot, run.attempt)),
             "{run:?} is active on {}, but is not the holder",
             machine.name
         );

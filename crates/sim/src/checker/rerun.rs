@@ -246,6 +246,11 @@ impl Reruns {
             "chunk {chunk} of job {job} starts before the job that it follows"
         );
 
+        // `gangs` checks the attempts of members.
+        if run.member.is_some() {
+            return;
+        }
+
         let is_excused = self.may_rerun.contains(&(job, chunk));
         let mut why = None;
         if history.ended_state(job, chunk) == Some(ChunkState::Finished) {

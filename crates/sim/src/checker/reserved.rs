@@ -120,9 +120,14 @@ impl ReservedRoom {
             return;
         }
 
+        // A gang needs the room only when its last worker has some too.
+        let gang_time = balancer.core.gang_time(kept.job);
+        let unknown = Instant(u64::MAX);
+        let now = gang_time.map_or(now, |at| at.unwrap_or(unknown));
         let before = ExpectedRoom::of(&kind.total, &held, &need, now);
         // Only the time limit of a backfilled chunk cannot be extended.
-        let is_short = matches!(before, ExpectedRoom::At(_)) || request.time_limit_ms <= 3_600_000;
+        let is_short = matches!(before, ExpectedRoom::At(at) if at < unknown)
+            || request.time_limit_ms <= 3_600_000;
         let each = HeldUntil {
             end: new.each.end.filter(|_| is_short && request.is_backfill),
             ..new.each

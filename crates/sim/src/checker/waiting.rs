@@ -131,6 +131,10 @@ impl Sample<'_> {
             .workers
             .iter()
             .filter(|(machine, shell)| self.has_room(machine, shell, job));
+        if (workers.clone().count() as u64) < job.width() {
+            return Vec::new();
+        }
+
         let attempt = job.tries.of(chunk).attempt;
         workers
             .map(|(machine, _)| PossibleStart {
@@ -201,13 +205,13 @@ impl Sample<'_> {
             && self.fits(machine, shell, job)
             && !is_kept
             && !self.primary.is_behind_kept_quota(job.job)
-            && self.allows(job.owner, Some((machine, &need)))
+            && self.allows(job.owner, Some((machine, &need, job.width())))
             && streak.is_none_or(|streak| streak.failures.len() < FAILURES_MAX)
     }
 
     /// True if the limits of the account and the pools of the cluster allow what runs. With `more`,
     /// they must also allow that chunk, and those that wait on workers.
-    fn allows(&self, account: AccountId, more: Option<(&Machine, &ChunkNeed)>) -> bool {
+    fn allows(&self, account: AccountId, more: Option<(&Machine, &ChunkNeed, u64)>) -> bool {
         let mut own = Resources::default();
         let mut all = Resources::default();
         let mut add = |machine: &Machine, resources: &Resources, is_limited: bool| {
@@ -218,8 +222,10 @@ impl Sample<'_> {
             }
         };
 
-        if let Some((machine, need)) = more {
-            add(machine, &need.resources, !need.is_preemptible);
+        if let Some((machine, need, width)) = more {
+            for _ in 0..width {
+                add(machine, &need.resources, !need.is_preemptible);
+            }
             for (machine, shell) in &self.workers {
                 for job in shell.core.credit(self.now).jobs {
                     let is_own = self

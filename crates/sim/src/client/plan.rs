@@ -84,6 +84,15 @@ impl JobPlan {
         plan
     }
 
+    /// Gives its chunks members that fit on any worker.
+    pub fn draw_members(&mut self, random: &mut Random) {
+        self.spec.start.waits_for_workers = true;
+        self.spec.limits.cpus_milli = *random.pick(&[250, 1_000]);
+        self.spec.limits.grace_ms = 100;
+        self.spec.requirements.members = Some(random.between(1, 4) as u32);
+        self.spec.requirements.is_preemptible = random.happens(150);
+    }
+
     /// Gives the job random needs.
     pub fn draw_needs(&mut self, random: &mut Random) {
         let JobSpec {

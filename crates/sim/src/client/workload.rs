@@ -14,6 +14,8 @@ const COMMAND_EVERY: u64 = 2;
 const GRAPHS_PER_MILLE: u64 = 60;
 /// Small jobs per thousand that run redundantly, so that the outputs of their copies are compared.
 const COMPARED_PER_MILLE: u64 = 80;
+/// Small jobs per thousand whose chunks have members.
+const GANGS_PER_MILLE: u64 = 120;
 /// Jobs per thousand that need more or less than one CPU of any worker.
 const NEEDS_PER_MILLE: u64 = 600;
 /// Jobs per thousand that start after another one.
@@ -155,6 +157,8 @@ impl Client {
         let mut plan = JobPlan::random(&self.files, workload.long_per_cent, context.random);
         if plan.chunk_count < 31 && context.random.happens(COMPARED_PER_MILLE) {
             plan.spec.redundancy = Some(context.random.between(2, 4) as u32);
+        } else if plan.chunk_count < 31 && context.random.happens(GANGS_PER_MILLE) {
+            plan.draw_members(context.random);
         } else if context.random.happens(NEEDS_PER_MILLE) {
             plan.draw_needs(context.random);
         }

@@ -1,6 +1,7 @@
 //! The simulated shell of a worker. Programs are simulated; file transfers use the real code of
 //! `content`.
 
+mod members;
 mod questions;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -20,7 +21,7 @@ use worker::core::{
 use super::storage::LEASE;
 use crate::context::{SimSettings, TurnContext};
 use crate::network::{self, Host};
-use crate::process::{Behaviour, Ending, RunEntry, RunNumber};
+use crate::process::{Behaviour, Ending, RunEntry, RunNumber, SimMember};
 use crate::transfer::{SimDownload, SimUpload};
 
 /// Maximum number of runs whose outputs are stored in one file.
@@ -66,6 +67,7 @@ struct SimStart {
     chunk: u32,
     attempt: u32,
     lease_end: Option<Instant>,
+    member: Option<SimMember>,
 }
 
 #[derive(Debug)]
@@ -351,7 +353,17 @@ impl WorkerShell {
                 cpus_milli,
                 gpus,
                 lease_end,
+                gang,
             } => {
+                let member = gang.map(|gang| SimMember {
+                    secret: gang.secret,
+                    rank: gang.rank,
+                    width: gang.members.len(),
+                });
+                if member.is_some_and(|member| member.rank == 0) {
+                    self.kept.insert(run, b"member 0\n".to_vec());
+                }
+
                 let JobDetails { spec, account, .. } = &self.jobs[&job];
                 let resources = Resources {
                     cpus_milli: cpus_milli.into(),
@@ -376,6 +388,7 @@ impl WorkerShell {
                         chunk,
                         attempt,
                         lease_end: lease_end.map(Instant),
+                        member,
                     },
                     context,
                 );
@@ -415,7 +428,9 @@ impl WorkerShell {
                 slot: _,
                 has_files: _,
             } => self.save(run, save, context),
-            Action::Upload { job, run } => {
+            Action::BindPorts { job, chunk, .. } => self.bind_ports(job, chunk, context),
+            Action::ClosePorts { .. } => {}
+            Action::Upload { job, run } | Action::Merge { job, run, .. } => {
                 self.upload_queue.push_back((job, run));
                 self.continue_transfers(context);
             }
@@ -520,6 +535,7 @@ impl WorkerShell {
             chunk,
             attempt,
             lease_end,
+            member,
         } = start;
         let details = self.jobs.get(&job).expect("the core sent the job first");
         assert!(
@@ -558,6 +574,7 @@ impl WorkerShell {
             shown_job: details.shown_id(),
             chunk,
             attempt,
+            member,
             started_at: context.now,
             ended: None,
         });
@@ -592,6 +609,9 @@ impl WorkerShell {
     }
 
     fn exited(&mut self, run: u64, end: RunEnd, context: &mut TurnContext<'_>) {
+        let Some(end) = self.end_in_gang(run, end, context) else {
+            return;
+        };
         // A program may exit by itself before a signal arrives.
         let Some(program) = self.programs.get_mut(&run) else {
             return;

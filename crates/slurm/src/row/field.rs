@@ -138,7 +138,7 @@ impl Row {
             job,
             chunk,
             index: self.job.array.index(chunk).unwrap_or(0),
-            node: &self.node,
+            node: self.nodes.first().map_or("", String::as_str),
             ..PlaceholderValues::default()
         };
         bytes_text(&expand(&pattern.0, &values).unwrap_or_else(|_| pattern.0.clone()))
@@ -297,14 +297,15 @@ impl Row {
             "reason" => self.reason(now).into(),
             "reasonlist" => match self.state {
                 PENDING => format!("({})", self.reason(now)),
-                _ => self.node.clone(),
+                _ => self.nodes.join(","),
             },
 
-            "nodelist" if self.node.is_empty() && style == Style::Accounting => {
+            "nodelist" if self.nodes.is_empty() && style == Style::Accounting => {
                 "None assigned".into()
             }
-            "batchhost" | "exechost" if self.node.is_empty() => "n/a".into(),
-            "nodelist" | "batchhost" | "exechost" => self.node.clone(),
+            "batchhost" | "exechost" if self.nodes.is_empty() => "n/a".into(),
+            "batchhost" | "exechost" => self.nodes[0].clone(),
+            "nodelist" => self.nodes.join(","),
 
             "requeue" => u8::from(self.may_requeue()).to_string(),
             "restartcnt" => chunk
@@ -376,35 +377,42 @@ impl Row {
     fn resource_field(&self, name: &str, style: Style) -> Option<String> {
         let job = &self.job;
         let result = self.chunk.as_ref().and_then(|chunk| chunk.result.as_ref());
-        let cpus = job.cpus_milli.div_ceil(1_000);
+        let nodes = if self.is_step {
+            1
+        } else {
+            job.requirements.width()
+        };
+        let cpus = u64::from(job.cpus_milli.div_ceil(1_000)) * nodes;
+        let all_memory = format!("{}M", (job.control.memory.unwrap_or(0) >> 20) * nodes);
         let memory = format!("{}M", job.control.memory.unwrap_or(0) >> 20);
 
         Some(match name {
-            "numnodes" | "nnodes" | "allocnodes" | "reqnodes" => "1".into(),
+            "numnodes" | "nnodes" | "allocnodes" | "reqnodes" => nodes.to_string(),
             "ntasks" => if self.is_step { "1" } else { "" }.into(),
-            "numtasks" => self.variable("SLURM_NTASKS").unwrap_or("1".into()),
+            "numtasks" => self.variable("SLURM_NTASKS").unwrap_or(nodes.to_string()),
             "cpus-per-task" => self.variable("SLURM_CPUS_PER_TASK").unwrap_or("1".into()),
-            "numcpus" | "ncpus" | "alloccpus" | "reqcpus" | "mincpus" => cpus.to_string(),
+            "numcpus" | "ncpus" | "alloccpus" | "reqcpus" => cpus.to_string(),
+            "mincpus" => (cpus / nodes).to_string(),
             "oversubscribe" => "OK".into(),
 
             "minmemory" | "reqmem" if job.control.memory.is_none() => self.unless_step("0".into()),
             "minmemory" => converted(&memory, None),
-            "reqmem" => self.unless_step(memory),
+            "reqmem" => self.unless_step(all_memory),
             "maxrss" | "averss" if self.is_step => {
                 result.map_or_else(String::new, |result| format!("{}K", result.max_rss_kib))
             }
             "maxrss" | "averss" => String::new(),
 
             "alloctres" | "reqtres" | "tres" => {
-                let gpus = job.requirements.gpus_milli.div_ceil(1_000);
+                let gpus = job.requirements.gpus_milli.div_ceil(1_000) * nodes;
                 let gpus = if gpus == 0 {
                     String::new()
                 } else {
                     format!("gres/gpu={gpus},")
                 };
                 format!(
-                    "billing={cpus},cpu={cpus},{gpus}mem={},node=1",
-                    converted(&memory, None)
+                    "billing={cpus},cpu={cpus},{gpus}mem={},node={nodes}",
+                    converted(&all_memory, None)
                 )
             }
             "gres" | "tres-per-node"

@@ -54,7 +54,9 @@ const TOKEN_LENGTH_MIN: usize = 20;
 pub fn is_own_variable(name: &str) -> bool {
     // These two select the cluster and the account.
     let is_of_job = name.starts_with("ZG_") && !["ZG_CLUSTER", "ZG_ACCOUNT"].contains(&name);
-    is_of_job || ["_", "OLDPWD", "PWD", "SHLVL", "TMPDIR"].contains(&name)
+    is_of_job
+        || gang::is_launcher_variable(name)
+        || ["_", "OLDPWD", "PWD", "SHLVL", "TMPDIR"].contains(&name)
 }
 
 /// Gives all variables of a request their values. One whose typed value has a column then differs

@@ -13,6 +13,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("node", &["wire"]),
     ("content", &["node", "wire"]),
     ("stream", &["node", "wire"]),
+    ("gang", &["node", "wire"]),
     ("image", &[]),
     ("remote", &["content", "wire"]),
     ("ledger", &["wire"]),
@@ -23,7 +24,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "worker",
         &[
-            "sandbox", "content", "image", "remote", "stream", "node", "wire",
+            "sandbox", "content", "gang", "image", "remote", "stream", "node", "wire",
         ],
     ),
     ("client", &["ledger", "content", "stream", "node", "wire"]),
@@ -32,9 +33,12 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         &["client", "image", "ledger", "content", "node", "wire"],
     ),
     ("terminal", &["client", "node", "wire"]),
-    ("submit", &["client", "content", "node", "wire"]),
+    ("submit", &["client", "content", "gang", "node", "wire"]),
     ("executor", &["client", "content", "node", "submit", "wire"]),
-    ("slurm", &["client", "node", "submit", "terminal", "wire"]),
+    (
+        "slurm",
+        &["client", "gang", "node", "submit", "terminal", "wire"],
+    ),
     (
         "launch",
         &[
@@ -45,6 +49,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "zg",
         &[
             "executor",
+            "gang",
             "launch",
             "slurm",
             "submit",

@@ -129,6 +129,7 @@ pub enum TopLevelCommand {
     /// Manage and audit money, funds, the market and reservations
     #[command(subcommand)]
     Ledger(ledger::LedgerCommand),
+    On(gang::on::OnCommand),
     Slurm(slurm::SlurmCommand),
     /// Show the state of the cluster
     Status,
@@ -193,6 +194,7 @@ impl TopLevelCommand {
             Self::Task(command) => command.execute(context),
             Self::Cluster(command) => command.execute(context),
             Self::Ledger(command) => command.execute(context),
+            Self::On(command) => Ok(command.execute()),
             Self::Slurm(command) => command.execute(context),
             Self::Status => status::execute(context),
             Self::Doctor => doctor::execute(context),

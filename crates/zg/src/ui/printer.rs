@@ -543,6 +543,7 @@ mod tests {
             attempt: 1,
             failures: 0,
             stops: 0,
+            members: Vec::new(),
             node,
             started_at,
             finished_at,

@@ -121,7 +121,9 @@ impl Core {
     /// forever.
     fn check_gpu_and_cpu_limits(&self, demand: JobDemand<'_>) -> Result<(), ErrorReply> {
         let owner = demand.owner;
-        let need = demand.shape.resources();
+        let mut need = wire::resources::Resources::default();
+        need.add(&demand.shape.resources(), demand.shape.width());
+
         for (kind, need) in [
             (LimitKind::Cpus, need.cpus_milli),
             (LimitKind::Gpus, need.gpus_milli),
@@ -158,13 +160,13 @@ impl Core {
             if demand.misfits_of(kind).next().is_none()
                 && workers.any(|node| !node.has_left && demand.fits(node.facts(kind, turn.wall)))
             {
-                billed.push(shape.billed_cpus_on(kind));
+                billed.push(shape.billed_cpus_on(kind) * shape.width());
             }
         }
         for allocator in self.state.directory.allocators.serving(owner, turn.wall) {
             let kind = allocator.kind();
             if allocator.counts(shape) && demand.fits(allocator.facts(&kind)) {
-                billed.push(shape.billed_cpus_on(&kind));
+                billed.push(shape.billed_cpus_on(&kind) * shape.width());
             }
         }
 
@@ -233,13 +235,22 @@ impl Core {
         let connected = named
             .chain(samples)
             .map(|(kind, node)| node.facts(kind, turn.wall));
-        demand.refusal(
-            connected.chain(
-                planned
-                    .iter()
-                    .map(|(allocator, kind)| allocator.facts(kind)),
-            ),
-        )
+        let mut planned = planned
+            .iter()
+            .map(|(allocator, kind)| allocator.facts(kind));
+        let refusal = demand.refusal(connected.chain(planned.clone()));
+        if refusal.is_some() || !demand.shape.has_members() || planned.any(|it| demand.fits(it)) {
+            return refusal;
+        }
+
+        let mut fitting = 0;
+        for (kind, workers) in self.state.worker_kinds() {
+            let facts = workers
+                .filter(|node| is_up(node))
+                .map(|node| node.facts(kind, turn.wall));
+            fitting += facts.filter(|facts| demand.fits(*facts)).count();
+        }
+        demand.lack_of_workers(fitting)
     }
 
     pub(super) fn check_job_change(&self, change: JobChange, turn: &Turn<'_>) -> Check {

@@ -10,6 +10,7 @@ use super::super::entry::{LeaseList, MasterChange, NodeChange};
 use super::super::event::ErrorReply;
 use super::super::raft::raft_id;
 use super::super::state::Membership;
+use super::super::state::WorkerBoot;
 use super::{Check, PROPOSE, UNCHANGED, refuse};
 
 impl Core {
@@ -138,7 +139,13 @@ impl Core {
         }
 
         let wait_ms = self.wait_max().as_millis() as u64;
-        *replacement = Some(LeaseList { wait_ms, ..*list }.frame());
+        *replacement = Some(
+            LeaseList {
+                wait_ms,
+                ..list.clone()
+            }
+            .frame(),
+        );
         PROPOSE
     }
 
@@ -171,7 +178,10 @@ impl Core {
         let mut due = Vec::new();
         for item in items.iter().filter(|item| item.range().is_within(u32::MAX)) {
             let mut chunks: ChunkSet = match self.state.jobs.get(&item.job()) {
-                Some(job) => job.unheld(item.range()).into_iter().collect(),
+                Some(job) => job
+                    .losable(WorkerBoot::of_lost(lost), item.range())
+                    .into_iter()
+                    .collect(),
                 None => std::iter::once(item.range()).collect(),
             };
             if !has_ended {

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use wire::change::{AccessChange, JobStep, MasterStep, NewMaster, PinStep};
+use wire::gang::MemberReports;
 use wire::graph::GraphBody;
 use wire::job::JobBody;
 use wire::record::{NodeRecord, Placement, StoredFile, records_of};
@@ -87,13 +88,17 @@ impl<'a> LogRequest<'a> {
             ToMaster::Lost(fixed, body) => {
                 Ok(Self::Lost(fixed, records_of(body, fixed.num_items)?))
             }
-            ToMaster::LeaseRequest(fixed, body) => Ok(Self::Lease(LeaseList {
-                worker: fixed.header.sender(),
-                boot: fixed.boot,
-                number: fixed.request,
-                items: records_of(body, fixed.num_items)?,
-                wait_ms: 0,
-            })),
+            ToMaster::LeaseRequest(fixed, body) => {
+                let items = records_of(body, fixed.num_items)?;
+                Ok(Self::Lease(LeaseList {
+                    worker: fixed.header.sender(),
+                    boot: fixed.boot,
+                    number: fixed.request,
+                    items,
+                    members: MemberReports::from_record(&body[size_of_val(items)..])?.all,
+                    wait_ms: 0,
+                }))
+            }
             ToMaster::ChangeMaster(fixed, body) => {
                 Ok(Self::ChangeMaster(MasterChange::parse(&fixed, body)?))
             }

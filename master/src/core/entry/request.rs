@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::change::{AccessChange, JobStep, MasterStep, NodeStep, PinStep, Sharing};
+use wire::gang::MemberReport;
 use wire::graph::GraphBody;
 use wire::job::{JobAdditions, JobBody, JobSpec};
 use wire::record::{AdmittedKey, ChunkItem, NodeRecord, Seal, StoredFile};
@@ -124,13 +125,14 @@ pub struct RunningRange {
 }
 
 /// The chunks that a boot of a worker wants to start or to keep. See `wire::LeaseRequest`.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub struct LeaseList<'a> {
     pub worker: NodeId,
     pub boot: BootNonce,
     /// Rises with each request of the boot.
     pub number: u64,
     pub items: &'a [ChunkItem],
+    pub members: Vec<MemberReport>,
     /// Silence after which the runs that it starts are given up. The leader fills this in.
     pub wait_ms: u64,
 }

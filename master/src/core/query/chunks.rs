@@ -153,6 +153,7 @@ pub(super) fn remains(job: &AcceptedJob, list: &ListRemains) -> Page<ChunkRecord
                 attempt,
                 failures: 0,
                 stops: 0,
+                members: Vec::new(),
                 node: Some(worker),
                 started_at: result.started_at,
                 finished_at: result.finished_at(),
@@ -173,7 +174,8 @@ fn chunk_record(
 ) -> ChunkRecord {
     if !job.open.contains(chunk) {
         let mut record = job.ended_record(chunk, accepted);
-        if let Some(holder) = job.holders.get(&chunk) {
+        record.members = job.workers_of(chunk);
+        if let Some(holder) = job.holders_of(chunk).next() {
             record.state = ChunkState::Stopping;
             record.node = Some(holder.of.worker);
             record.finished_at = None;
@@ -192,6 +194,7 @@ fn chunk_record(
         attempt: running.map_or(tries.attempt, |run| run.attempt),
         failures: tries.failures(),
         stops: tries.stops,
+        members: job.workers_of(chunk),
         node: running.map(|item| item.worker),
         started_at: running.map(|run| run.started_at),
         finished_at: None,

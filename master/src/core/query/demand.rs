@@ -100,8 +100,15 @@ impl Core {
             let mut need = shape.need_on(&kind, job.owner).resources;
             let per_worker = kind.total.count_of(&need).max(1);
             need.cpus_milli = kind.billed_cpus(&need);
-            let mut chunks = chunks.min(self.count_within_quotas(job.owner, &need, &held));
+            let width = shape.width();
+            let chunks = chunks.min(self.count_within_quotas(job.owner, &need, &held) / width);
+            let mut chunks = chunks * width;
             held.entry(job.owner).or_default().add(&need, chunks);
+
+            // The members of a chunk cannot share a worker.
+            if 1 < width {
+                chunks = chunks.next_multiple_of(width * per_worker);
+            }
 
             // An idle worker is about to get these chunks, unless its end is too near.
             while chunks >= per_worker
@@ -138,7 +145,7 @@ impl Core {
             let chunks = self.chunks_to_start(job, asker);
             let shape = job.shape();
             if job.owner != asker.by.account() && chunks > 0 && !shape.requirements.is_preemptible {
-                waiting.push((job, shape, chunks));
+                waiting.push((job, shape, chunks * job.width()));
             }
         }
 

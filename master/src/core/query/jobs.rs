@@ -205,8 +205,8 @@ impl Core {
         // Heartbeats may be slightly stale. If a reported chunk has ended, assume that the next one
         // runs, unless that one waits for another job.
         let running = |job| self.presence.running_count(job);
-        let copies = job.copies.iter().copied();
-        let reported = copies.chain([job.job]).map(running).max().unwrap_or(0);
+        let copies = job.copies.iter().map(|copy| &self.state.jobs[copy]);
+        let reported = copies.chain([job]).map(running).max().unwrap_or(0);
         counts.running = reported.min(counts.waiting - job.blocked_count());
         counts.waiting -= counts.running;
         counts

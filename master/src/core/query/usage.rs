@@ -67,13 +67,10 @@ impl Core {
             .running_jobs()
             .filter_map(|job| self.state.jobs.get(&job))
         {
-            let running = self
-                .presence
-                .running_count(job.job)
-                .min(job.counts().waiting);
+            let running = self.presence.running_count(job).min(job.counts().waiting);
             let shape = job.shape();
             let runs = self.presence.runs_in(job.job, job.range());
-            for run in runs.take(running as usize) {
+            for run in runs.take((running * job.width()) as usize) {
                 let mut resources = shape.resources();
                 if let Some(worker) = self.state.nodes.get(&run.worker) {
                     let kind = kinds.entry(run.worker).or_insert_with(|| worker.kind());

@@ -64,7 +64,7 @@ impl State {
     pub(crate) fn billed_milli(&self, job: &AcceptedJob, unit: BudgetUnit) -> u64 {
         let mut shape = job.shape();
         if unit == BudgetUnit::Gpu {
-            return shape.requirements.gpus_milli;
+            return shape.requirements.gpus_milli.saturating_mul(shape.width());
         }
 
         // A placed job would fit the kinds of all accounts.
@@ -88,6 +88,7 @@ impl State {
         serving
             .chain(admitted)
             .fold(shape.cpus_milli.max(1), u64::max)
+            .saturating_mul(shape.width())
     }
 
     /// See `JobRecord::short_budget`.

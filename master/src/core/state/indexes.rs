@@ -26,8 +26,8 @@ impl State {
     pub(super) fn find_held(&self) -> BTreeMap<WorkerBoot, BTreeSet<(JobId, u32)>> {
         let mut held = BTreeMap::<WorkerBoot, BTreeSet<_>>::new();
         for (id, job) in &self.jobs {
-            for (chunk, holder) in &job.holders {
-                held.entry(holder.of).or_default().insert((*id, *chunk));
+            for (chunk, holder) in job.holders_in(job.range()) {
+                held.entry(holder.of).or_default().insert((*id, chunk));
             }
         }
         held

@@ -3,6 +3,7 @@
 mod changes;
 mod chunks;
 mod dependencies;
+mod gang;
 mod holders;
 mod message;
 mod remains;
@@ -32,7 +33,8 @@ use changes::TERMINAL;
 pub use changes::{ChunkHolder, JobChanges, event_ranges};
 use dependencies::Dependencies;
 pub use dependencies::EndedChunks;
-pub use holders::{Holder, Release};
+pub use gang::{Gang, GangWorkers};
+pub use holders::{AGE_DIVISOR, Holder, Release};
 use remains::Remains;
 
 /// A job that the log has accepted.
@@ -170,6 +172,12 @@ pub struct AcceptedJob {
     /// True if it is held because a budget has stopped its chunks.
     #[bilrost(43)]
     pub is_held_by_budget: bool,
+    /// Takes the place of `holders` if its chunks have members.
+    #[bilrost(44)]
+    pub gangs: BTreeMap<u32, Gang>,
+    /// The last gang of some chunks.
+    #[bilrost(45)]
+    past_gangs: BTreeMap<u32, GangWorkers>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
@@ -262,6 +270,8 @@ impl AcceptedJob {
             last_failure: None,
             pinned_owner: None,
             holders: BTreeMap::new(),
+            gangs: BTreeMap::new(),
+            past_gangs: BTreeMap::new(),
             questions: ViewQuestions::default(),
         }
     }
@@ -398,7 +408,7 @@ impl AcceptedJob {
 
     /// True while a chunk is open or stopping.
     pub fn is_live(&self) -> bool {
-        !self.open.is_empty() || !self.holders.is_empty()
+        !self.open.is_empty() || self.held_chunks().next().is_some()
     }
 
     /// Number of chunks in each state. Running chunks count as waiting, because the log does not
@@ -509,10 +519,8 @@ impl AcceptedJob {
             && union.len() == total
             && counts_hold
             && are_canceled
-            && self
-                .holders
-                .keys()
-                .all(|chunk| self.range().contains(*chunk))
+            && self.held_chunks().all(|chunk| self.range().contains(chunk))
+            && self.gangs.values().all(|it| it.holders().next().is_some())
             && self.killed <= self.ended_counts[2]
             && self.reused <= self.ended_counts[0]
             && are_failed

@@ -44,6 +44,8 @@ pub struct JobSettings {
     pub has_host_options: bool,
     /// See `JobSpec::is_leased`.
     pub is_leased: bool,
+    /// True if it is leased because of `JobSpec::forbids_overlap`.
+    pub forbids_overlap: bool,
     /// See `JobSpec::has_chunk_ids`.
     pub has_chunk_ids: bool,
     /// See `JobSpec::needs_own_workers`.
@@ -120,6 +122,7 @@ impl JobSettings {
             },
             has_host_options: spec.has_host_options(),
             is_leased: spec.is_leased(additions),
+            forbids_overlap: spec.is_leased(additions) && spec.forbids_overlap(),
             has_chunk_ids: spec.has_chunk_ids(),
             needs_own_workers: spec.needs_own_workers(),
             after: spec.start.after.clone(),

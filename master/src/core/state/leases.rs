@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::limit::{HELD_CHUNKS_MAX, LEASES_PER_REQUEST_MAX};
+use wire::record::NodeRecord;
 use wire::record::holding;
 use wire::{BootNonce, ChunkSet, JobId, NodeId};
 
@@ -19,7 +20,25 @@ pub struct WorkerBoot {
     pub boot: BootNonce,
 }
 
+impl WorkerBoot {
+    pub fn of_lost(lost: &wire::Lost) -> Self {
+        Self {
+            worker: lost.worker_uuid,
+            boot: lost.worker_boot,
+        }
+    }
+}
+
 impl LeaseList<'_> {
+    pub fn sender(&self) -> WorkerBoot {
+        WorkerBoot {
+            worker: self.worker,
+            boot: self.boot,
+        }
+    }
+}
+
+impl ResultBatch {
     pub fn sender(&self) -> WorkerBoot {
         WorkerBoot {
             worker: self.worker,
@@ -38,21 +57,26 @@ struct Grant {
 impl State {
     /// The chunks that a boot holds.
     pub fn held_by(&self, of: WorkerBoot) -> impl Iterator<Item = (&AcceptedJob, u32, &Holder)> {
-        self.held.get(&of).into_iter().flatten().map(|(id, chunk)| {
-            let job = &self.jobs[id];
-            (job, *chunk, &job.holders[chunk])
-        })
+        self.held
+            .get(&of)
+            .into_iter()
+            .flatten()
+            .map(move |(id, chunk)| {
+                let job = &self.jobs[id];
+                let holder = job.holders_of(*chunk).find(|holder| holder.of == of);
+                (job, *chunk, holder.expect("only holders are listed"))
+            })
     }
 
     /// True if the request grants or releases a chunk, and so needs a log entry.
     pub(crate) fn changes_leases(&self, list: &LeaseList<'_>) -> bool {
-        !self.grants(list).is_empty() || !self.omitted(list).is_empty()
+        !self.grants(list).is_empty() || !self.omitted(list).is_empty() || self.changes_gangs(list)
     }
 
     /// Applies a `lease_request`. Returns the number of chunks that it has granted or released.
     pub(super) fn lease(&mut self, list: &LeaseList<'_>, applied: &mut AppliedEntry<'_>) -> u64 {
         let omitted = self.omitted(list);
-        self.release_all(&omitted, Release::Returned, applied);
+        self.release_all(list.sender(), &omitted, Release::Returned, applied);
 
         let grants = self.grants(list);
         for grant in &grants {
@@ -71,15 +95,20 @@ impl State {
             }
             self.hold(grant.job, grant.chunk, holder);
         }
-        (omitted.len() + grants.len()) as u64
+        (omitted.len() + grants.len()) as u64 + self.change_gangs(list, applied)
+    }
+
+    /// The record of a worker whose boot may hold further chunks.
+    pub(super) fn lessee(&self, of: WorkerBoot) -> Option<&NodeRecord> {
+        let has_room = self.held.get(&of).map_or(0, BTreeSet::len) < HELD_CHUNKS_MAX;
+        let record = self.nodes.get(&of.worker);
+        record.filter(|record| record.boot == of.boot && has_room)
     }
 
     /// The chunks that the request asks to start, and that its sender may start.
     fn grants(&self, list: &LeaseList<'_>) -> Vec<Grant> {
         let sender = list.sender();
-        let has_room = self.held.get(&sender).map_or(0, BTreeSet::len) < HELD_CHUNKS_MAX;
-        let record = self.nodes.get(&list.worker);
-        let record = record.filter(|record| record.boot == list.boot && has_room);
+        let record = self.lessee(sender);
 
         let asked = list
             .items
@@ -144,11 +173,13 @@ impl State {
         };
         let due: Vec<(JobId, u32)> = self
             .held_by(of)
-            .filter(|(_, _, holder)| holder.wait_ms <= give_up.silence_ms)
+            .filter(|(job, chunk, holder)| {
+                job.is_overdue(*chunk, holder, give_up.silence_ms, self.stamp)
+            })
             .map(|(job, chunk, _)| (job.job, chunk))
             .collect();
 
-        self.release_all(&due, Release::GivenUp, applied);
+        self.release_all(of, &due, Release::GivenUp, applied);
         due.len() as u64
     }
 
@@ -158,10 +189,7 @@ impl State {
             return Vec::new();
         };
 
-        let sender = WorkerBoot {
-            worker: results.worker,
-            boot: results.boot,
-        };
+        let sender = results.sender();
         let mut reported = BTreeSet::new();
         for run in &results.runs {
             for (chunk, holder) in job.holders_in(run.range()) {
@@ -192,7 +220,7 @@ impl State {
             let is_canceled = cancel.range.contains(chunk)
                 && job.open.contains(chunk)
                 && job.tries.of(chunk).counts(run.worker, run.attempt);
-            let is_held = job.holders.contains_key(&chunk);
+            let is_held = job.has_members() || job.holders.contains_key(&chunk);
             if is_plain && is_canceled && !is_held && record.serves(job.owner) {
                 let holder = Holder {
                     of: WorkerBoot {
@@ -214,25 +242,27 @@ impl State {
         self.held.entry(holder.of).or_default().insert((id, chunk));
     }
 
-    /// Removes the holders of these chunks, and applies the consequences.
+    /// Removes a boot from the holders of these chunks, and applies the consequences.
     pub(super) fn release_all(
         &mut self,
+        of: WorkerBoot,
         chunks: &[(JobId, u32)],
         why: Release,
         applied: &mut AppliedEntry<'_>,
     ) {
         let stamp = self.stamp;
         for &(id, chunk) in chunks {
-            let of = self.jobs[&id].holders[&chunk].of;
             let held = self.held.get_mut(&of).expect("every holder is listed");
             held.remove(&(id, chunk));
             if held.is_empty() {
                 self.held.remove(&of);
             }
 
+            self.announce_release(id, chunk, applied);
             let changes = self
-                .change(id, |job| job.release(chunk, why, stamp))
+                .change(id, |job| job.release(chunk, of, why, stamp))
                 .expect("a job with a holder is live");
+            self.release_member_files(id);
             self.finish_changes(id, changes, applied);
         }
     }

@@ -86,6 +86,9 @@ struct JobMeter {
     /// For each time at which `memory` was lowered, the bytes that older runs still hold.
     #[bilrost(16)]
     lowered: BTreeMap<WallTime, u64>,
+    /// True if an attempt runs on several workers, so that `earlier` cannot be used.
+    #[bilrost(17)]
+    has_members: bool,
 }
 
 /// A `ProtocolKey` as a record.
@@ -236,7 +239,7 @@ impl JobMeter {
                 .entry(WorkerAttempt { worker, attempt })
                 .or_default()
                 .insert(range);
-            self.recent_count += 1;
+            self.recent_count += u32::from(!self.has_members);
         }
 
         if self.recent_count >= RECENT_MAX {
@@ -306,6 +309,7 @@ impl Meter {
             marks: BTreeMap::new(),
             was_stopped: false,
             lowered: BTreeMap::new(),
+            has_members: shape.has_members(),
         };
         self.jobs.insert(job.job, meter);
     }

@@ -1,9 +1,12 @@
 //! The effects of log entries, and small types of the replicated state.
 
+use std::collections::BTreeSet;
+
 use wire::event::LogEvent;
 use wire::{BootNonce, BuildName, FileId, Hash, JobId, Lost, NodeId, Writer};
 
 use super::super::entry::RequestError;
+use super::leases::WorkerBoot;
 
 /// Whether a master counts in majorities.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Enumeration)]
@@ -104,6 +107,8 @@ pub struct AppliedEntry<'a> {
     pub journal: Vec<u8>,
     /// Set if all later entries belong to another build.
     pub switch: Option<BuildName>,
+    /// The workers whose gangs have changed.
+    pub members: BTreeSet<WorkerBoot>,
 }
 
 impl RequestOutcome {

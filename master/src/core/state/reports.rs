@@ -7,6 +7,7 @@ use wire::{AccountId, FileClass, JobId, Lost, NodeId, StatusState};
 
 use super::super::entry::ResultBatch;
 use super::job::{ChunkHolder, JobChanges, Release};
+use super::leases::WorkerBoot;
 use super::{AcceptedJob, AppliedEntry, Changed, RequestOutcome, State};
 
 impl State {
@@ -43,6 +44,15 @@ impl State {
         } else {
             0
         };
+        // Only member 0 of a gang can succeed for its chunk, or leave remains.
+        let sender = results.sender();
+        let has_members = job.has_members();
+        let of_head = has_members.then(|| job.runs_of_head(sender, attempt, runs));
+        let own_runs = of_head.as_ref().unwrap_or(runs);
+        if has_members {
+            self.apply_to_gangs(results, applied);
+        }
+
         if is_copy && results.changes_chunks() {
             self.jobs
                 .get_mut(&id)
@@ -55,11 +65,15 @@ impl State {
             .reported(results)
             .into_iter()
             .partition(|(_, chunk)| !self.jobs[&id].open.contains(*chunk));
-        self.release_all(&reported, Release::Reported, applied);
+        self.release_all(sender, &reported, Release::Reported, applied);
 
         let mut changes = self.change(id, |job| {
             if is_success {
-                job.succeed(worker, attempt, runs, stamp)
+                let mut changes = job.succeed(worker, attempt, own_runs, stamp);
+                for run in runs {
+                    changes.freed.extend(job.open.ranges_in(run.range()));
+                }
+                changes
             } else if results.changes_chunks() {
                 job.fail(worker, attempt, runs, memory_max, stamp)
             } else {
@@ -81,7 +95,7 @@ impl State {
             .get_mut(&id)
             .filter(|job| may_remain || !job.remains.is_empty());
         let (remains, unused) = job
-            .map(|job| job.keep_remains(worker, attempt, is_success, runs))
+            .map(|job| job.keep_remains(worker, attempt, is_success, own_runs))
             .unwrap_or_default();
 
         self.meter_results(results, changes.changed, applied);
@@ -89,12 +103,13 @@ impl State {
             self.count_attempts(id, results);
         }
 
-        self.keep_result_files(results, changes.changed > 0, remains > 0);
+        self.keep_result_files(results, changes.changed > 0, remains > 0 || has_members);
         self.release_files(id, &unused);
+        self.release_member_files(id);
         self.note_remains(id);
 
         let changed = self.finish_changes(id, changes, applied);
-        self.release_all(&stopped, Release::Reported, applied);
+        self.release_all(sender, &stopped, Release::Reported, applied);
         Ok(changed + remains)
     }
 
@@ -188,7 +203,6 @@ impl State {
             boot: lost.worker_boot,
             attempt_max: u32::MAX,
         };
-        let is_crash = !lost.was_stopped;
 
         let stamp = self.stamp;
         let mut changed = 0;
@@ -199,8 +213,12 @@ impl State {
                 continue;
             };
 
+            // A started member is never lost this way, so nothing of a gang has crashed.
+            let is_crash = !lost.was_stopped && !job.has_members();
+
             // A load balancer takes a removed worker for stopped, so it cannot release a holder.
-            for range in job.unheld(item.range()) {
+            for range in job.losable(WorkerBoot::of_lost(lost), item.range()) {
+                self.drop_candidates(item.job(), range, item.attempt, applied);
                 let change = |job: &mut AcceptedJob| job.lose(range, item.attempt, is_crash, stamp);
                 let Ok(mut changes) = self.change(item.job(), change) else {
                     continue;

@@ -7,7 +7,7 @@
 //! beginning of any file that it was given is skipped as a whole. That is safe even if the program
 //! has shortened the file on purpose: the next attempt starts as after the loss of a worker.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, FileTimes, Permissions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::PermissionsExt;
@@ -37,7 +37,14 @@ impl Stager {
             return Ok(());
         }
 
-        let attempts = outputs_of_each(&bundles, OutputScope::Inside, &self.reader())?;
+        let mut attempts = outputs_of_each(&bundles, OutputScope::Inside, &self.reader())?;
+        if let Some(roster) = &run.roster {
+            attempts = attempts
+                .into_iter()
+                .map(|it| of_member(it, roster))
+                .collect();
+        }
+
         let mut given = BTreeMap::new();
         let mut useful = Vec::new();
         let mut cut_off = None;
@@ -164,6 +171,27 @@ impl Stager {
         to.set_permissions(Permissions::from_mode(entry.mode & 0o777))?;
         Ok(to.set_times(FileTimes::new().set_modified(content::entry_time(entry.modified())))?)
     }
+}
+
+/// The files of a gang as one member has left them: those below its rank get their names back.
+fn of_member(outputs: Vec<Placed>, roster: &gang::Roster) -> Vec<Placed> {
+    let prefixes: Vec<String> = (0..roster.peers.len())
+        .map(|rank| wire::gang::rank_directory(rank as u32) + "/")
+        .collect();
+
+    let mut own = Vec::new();
+    let mut shared = Vec::new();
+    for (name, entry, place) in outputs {
+        if let Some(inner) = name.strip_prefix(prefixes[roster.rank].as_bytes()) {
+            own.push((inner.to_vec(), entry, place));
+        } else if !prefixes.iter().any(|it| name.starts_with(it.as_bytes())) {
+            shared.push((name, entry, place));
+        }
+    }
+
+    let own_names: BTreeSet<&[u8]> = own.iter().map(|(name, ..)| &name[..]).collect();
+    shared.retain(|(name, ..)| !own_names.contains(&name[..]));
+    [own, shared].concat()
 }
 
 /// The stored file that has the bytes of an output, and their offset in it.

@@ -195,12 +195,13 @@ impl Shell {
         }
 
         // The packer has compared the outputs with the inputs, so its lookups count too.
-        outputs.is_result = current.take == Some(Take::Everything);
+        outputs.is_result = current.take == Some(Take::Everything) && current.run.roster.is_none();
         if outputs.is_reusable() {
             outputs.trace = self.inputs.take_trace(&current.run);
         }
 
-        let is_kept = !outputs.is_empty();
+        let is_head = current.run.roster.as_ref().is_some_and(|it| it.rank == 0);
+        let is_kept = is_head || !outputs.is_empty();
         if is_kept {
             self.outputs.keep(outputs);
         }
@@ -311,6 +312,7 @@ pub(crate) fn pack_order(
         size_max: limits.size_max.saturating_sub(stdout + stderr),
         free_bytes_min: limits.free_bytes_min,
         may_send: false,
+        is_partial: current.run.roster.is_some(),
     })
 }
 
@@ -328,12 +330,11 @@ pub(crate) fn collect_streams(
         return outputs;
     }
 
-    outputs.note = current
-        .not_started
-        .clone()
-        .or_else(|| current.overfull.clone())
-        .or_else(|| current.note.clone())
-        .or_else(|| current.run.previous_note.clone());
+    let reasons = [&current.not_started, &current.overfull, &current.note];
+    outputs.notes.extend(current.run.previous_note.clone());
+    outputs
+        .notes
+        .extend(reasons.into_iter().find_map(Option::clone));
     if current.not_started.is_some() {
         // The spool files still belong to the previous run.
         return outputs;

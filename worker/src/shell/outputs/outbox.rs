@@ -29,7 +29,7 @@ pub(crate) const READ_SIZE_MAX: u64 = 16 * 1024;
 const CONTENTS_SIZE_MIN: u64 = 32 * 1024;
 
 /// The content of a stream.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Piece {
     Bytes(Vec<u8>),
     File { path: PathBuf, length: u64 },
@@ -75,14 +75,14 @@ impl Piece {
 }
 
 /// The files that a run has left, with their manifest.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Pack {
     Bytes(Vec<u8>),
     File(PathBuf),
 }
 
 impl Pack {
-    fn manifest(&self, size_max: u64) -> io::Result<PackManifest> {
+    pub(super) fn manifest(&self, size_max: u64) -> io::Result<PackManifest> {
         match self {
             Self::Bytes(bytes) => PackManifest::read(io::Cursor::new(bytes), size_max),
             Self::File(path) => PackManifest::read(File::open(path)?, size_max),
@@ -110,8 +110,8 @@ pub(crate) struct RunOutputs {
     pub(crate) run: ChunkRun,
     pub(crate) stdout: Piece,
     pub(crate) stderr: Piece,
-    /// A line that the worker adds to standard error.
-    pub(crate) note: Option<String>,
+    /// Lines that the worker adds to standard error.
+    pub(crate) notes: Vec<String>,
     /// The pack, if the run has left files.
     pub(crate) pack: Option<Pack>,
     /// Set if not all outputs could be collected.
@@ -148,7 +148,7 @@ impl RunOutputs {
             run,
             stdout,
             stderr,
-            note: None,
+            notes: Vec::new(),
             pack: None,
             failure: None,
             is_live: false,
@@ -160,7 +160,7 @@ impl RunOutputs {
     /// True if nothing needs to be uploaded.
     pub(crate) fn is_empty(&self) -> bool {
         let has_streams =
-            self.stdout.length() > 0 || self.stderr.length() > 0 || self.note.is_some();
+            self.stdout.length() > 0 || self.stderr.length() > 0 || !self.notes.is_empty();
         !has_streams && self.pack.is_none() && self.failure.is_none() && !self.is_reusable()
     }
 
@@ -287,7 +287,7 @@ impl RunOutputs {
             is_incomplete,
         } = manifest;
         let mut notes: Vec<String> = self
-            .note
+            .notes
             .iter()
             .chain(&self.failure)
             .cloned()

@@ -7,10 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use content::PathPattern;
+use gang::Roster;
 use sandbox::relocation::Relocation;
 use sandbox::{SLOT, SharedInputs, c_path};
-use wire::job::{ChunkInput, ChunkValues, PlaceholderValues, RESERVED_PATH, TableRow, as_path};
+use wire::job::{
+    ChunkHost, ChunkInput, ChunkValues, PlaceholderValues, RESERVED_PATH, TableRow, as_path,
+};
 use wire::secret::{AssignmentProof, SecretValues};
+use wire::stream::ClientStdin;
 use wire::{Hash, JobId};
 
 use super::error::ProgramError;
@@ -51,6 +55,10 @@ pub(crate) struct ChunkRun {
     pub(crate) user: Option<UnixUser>,
     /// Name of this worker.
     pub(crate) node: Arc<str>,
+    /// Set if it is a member of a gang.
+    pub(crate) roster: Option<Arc<Roster>>,
+    /// See `PlaceholderValues::hosts`.
+    pub(crate) hosts: Vec<ChunkHost>,
     pub(crate) row: TableRow,
     pub(crate) staged: Arc<StagedJob>,
     /// The inputs that only this chunk has, in the form of `CopyOrder::renewed`.
@@ -92,6 +100,8 @@ impl ChunkRun {
             previous_note: None,
             user: None,
             node: "".into(),
+            roster: None,
+            hosts: Vec::new(),
             row: TableRow::default(),
             staged: Arc::default(),
             own_paths: Vec::new(),
@@ -109,6 +119,41 @@ impl ChunkRun {
     /// Number of the chunk in the job's array.
     pub(crate) fn chunk_number(&self) -> u64 {
         self.job.spec.array.number(self.chunk)
+    }
+
+    /// 0 unless it is another member of a gang.
+    pub(crate) fn rank(&self) -> usize {
+        self.roster.as_ref().map_or(0, |roster| roster.rank)
+    }
+
+    /// Only member 0 gets the input of the client. Another one that reads it must not succeed with none.
+    pub(crate) fn client_stdin(&self) -> ClientStdin {
+        match self.job.spec.inputs.client_stdin {
+            of_job if of_job.is_streamed() && 0 < self.rank() => ClientStdin::Withheld,
+            of_job => of_job,
+        }
+    }
+
+    /// Sets `hosts`. Only a sandbox can resolve the name of a worker.
+    pub(super) fn name_hosts(&mut self, has_sandbox: bool) {
+        let Some(roster) = &self.roster else {
+            let is_named = has_sandbox && node::is_plain_host_name(&self.node);
+            return self.hosts.push(ChunkHost {
+                name: if is_named {
+                    self.node.to_string()
+                } else {
+                    machine_name()
+                },
+                cpus: self.cpus_milli.div_ceil(1000),
+            });
+        };
+
+        for peer in &roster.peers {
+            self.hosts.push(ChunkHost {
+                name: peer.host.clone(),
+                cpus: peer.cpus,
+            });
+        }
     }
 
     /// See `shows_inputs`.
@@ -208,6 +253,15 @@ impl ChunkRun {
             .map(as_path)
     }
 
+    /// Where programs find the job's folder as it was submitted.
+    pub(super) fn original_folder(&self, zg: &Path, directory: &Directory) -> PathBuf {
+        if zg == Path::new(SLOT) || !self.has_inputs() {
+            zg.join("in")
+        } else {
+            self.own_files(directory).join("zg/work")
+        }
+    }
+
     /// The run's own working directory in the slot's directory `zg`.
     pub(crate) fn scratch_directory(&self, zg: &Path) -> PathBuf {
         self.in_subdirectory(&zg.join("work"))
@@ -247,6 +301,8 @@ impl ChunkRun {
             node: &self.node,
             cpus: self.cpus_milli.div_ceil(1000),
             gpus: &self.gpu_indexes,
+            hosts: &self.hosts,
+            rank: self.rank(),
         };
         ChunkValues {
             row: &self.row,
@@ -300,6 +356,11 @@ impl ChunkRun {
             .unwrap_or_default();
         Ok(Path::new(OsStr::from_bytes(submit_dir)).join(OsStr::from_bytes(&path)))
     }
+}
+
+/// The name that `hostname` prints.
+pub(super) fn machine_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into()
 }
 
 /// True if the programs of a job find input files in their working directory, or in a mount.

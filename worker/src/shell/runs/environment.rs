@@ -1,6 +1,7 @@
 //! The environment variables of programs.
 
 use std::ffi::CString;
+use std::net::IpAddr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -34,12 +35,14 @@ const USER_VARIABLES: [&[u8]; 2] = [b"USER", b"LOGNAME"];
 pub(crate) struct BaseEnvironment {
     node: String,
     pub(crate) name: Arc<str>,
+    /// The address at which other machines reach this one.
+    pub(crate) ip: IpAddr,
     inherited: Vec<(Vec<u8>, Vec<u8>)>,
     pub(crate) gpus: Arc<Gpus>,
 }
 
 impl BaseEnvironment {
-    pub(crate) fn new(node: NodeId, name: &str, gpus: Arc<Gpus>) -> Self {
+    pub(crate) fn new(node: NodeId, name: &str, ip: IpAddr, gpus: Arc<Gpus>) -> Self {
         let inherited = INHERITED.iter().map(|(name, default)| {
             let value = std::env::var_os(name).unwrap_or_else(|| (*default).into());
             (name.as_bytes().to_vec(), value.into_vec())
@@ -51,6 +54,7 @@ impl BaseEnvironment {
         Self {
             node: node.to_string(),
             name: name.into(),
+            ip,
             inherited: inherited.chain(user).collect(),
             gpus,
         }
@@ -93,6 +97,14 @@ impl BaseEnvironment {
         for (name, value) in self.run_variables(run, zg, directory, image)? {
             variables.set(name.as_bytes(), &value);
         }
+        if let Some(roster) = &run.roster {
+            let own = zg.join(wire::gang::AGENT_DIRECTORY);
+            variables.search_last(&path_bytes(&own.join("bin")));
+            for (name, value) in roster.variables(&own) {
+                variables.set(name.as_bytes(), value.as_bytes());
+            }
+        }
+
         let home = spec.project.view.as_ref().and_then(JobView::home);
         if let Some(home) = home.and_then(|home| run.moved(home, isolation, zg)) {
             variables.set(b"HOME", home.as_os_str().as_bytes());
@@ -155,12 +167,15 @@ impl BaseEnvironment {
         }
 
         // `srun` and `sbatch` pass all variables on, and could not tell these from the user's own.
-        let mut of_chunk = run.job.spec.command.chunk_environment.iter();
-        if !of_chunk.any(|(name, _)| name == b"SLURM_JOB_ID") {
+        if !run.job.spec.is_of_slurm() {
             let cpus = (run.cpus_milli / 1000).max(1).to_string();
             for name in POOL_VARIABLES {
                 variables.set(name.as_bytes(), cpus.as_bytes());
             }
+        }
+
+        for (name, value) in run.roster.iter().flat_map(|it| it.default_variables()) {
+            variables.set(name.as_bytes(), value.as_bytes());
         }
 
         // Otherwise Python holds its output back, and loses it if the chunk is canceled.
@@ -189,11 +204,7 @@ impl BaseEnvironment {
     ) -> Result<[(&'static str, Vec<u8>); 15], ProgramError> {
         let spec = &run.job.spec;
         let in_sandbox = zg == Path::new(SLOT);
-        let inputs = if in_sandbox || !run.has_inputs() {
-            zg.join("in")
-        } else {
-            run.own_files(directory).join("zg/work")
-        };
+        let inputs = run.original_folder(zg, directory);
         let previous = if in_sandbox || !run.has_previous {
             zg.join("prev")
         } else {
@@ -237,6 +248,13 @@ impl Environment {
         }
     }
 
+    /// Appends a directory to `PATH`.
+    fn search_last(&mut self, directory: &[u8]) {
+        if let Some((_, search)) = self.0.iter_mut().find(|(name, _)| name == b"PATH") {
+            *search = [search, &b":"[..], directory].concat();
+        }
+    }
+
     /// Makes a directory the first of `PATH`.
     fn search_first(&mut self, directory: &[u8]) {
         let Some((_, search)) = self.0.iter_mut().find(|(name, _)| name == b"PATH") else {
@@ -253,6 +271,6 @@ pub(crate) fn default_search_path() -> Vec<u8> {
     std::env::var_os("PATH").map_or_else(|| SEARCH_PATH.into(), OsStringExt::into_vec)
 }
 
-fn path_bytes(path: &Path) -> Vec<u8> {
+pub(super) fn path_bytes(path: &Path) -> Vec<u8> {
     path.as_os_str().as_bytes().to_vec()
 }

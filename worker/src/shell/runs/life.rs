@@ -44,6 +44,7 @@ impl Shell {
     ) {
         run.node = self.runs.environment.name.clone();
         let isolation = self.runs.isolation_of(&run.job);
+        run.name_hosts(isolation.has_sandbox());
 
         let slot = self.runs.slots.open(index, &self.directory);
         // It may have been sold before a restart with other settings.
@@ -358,6 +359,22 @@ impl Shell {
         }
     }
 
+    /// Sends a signal that the job's owner has asked for.
+    pub(crate) fn signal(
+        &mut self,
+        index: SlotIndex,
+        run: u64,
+        number: u8,
+        target: wire::SignalTarget,
+    ) {
+        let slot = self.runs.slots.at(index);
+        let (number, target) = match slot.current.as_ref().and_then(|it| it.run.roster.as_ref()) {
+            Some(roster) => gang::signal_for_member(roster, number, target),
+            None => (number, target),
+        };
+        slot.signal(run, number, target);
+    }
+
     pub(crate) fn kill(&mut self, slot: SlotIndex, run: u64) {
         self.cancel_staging(slot, libc::SIGKILL);
         self.runs.slots.at(slot).kill(run);
@@ -377,6 +394,10 @@ impl Shell {
                     current.has_started = true;
                     current.bytes_being_copied = 0;
                     current.run.secrets.clear();
+
+                    let job = current.run.job.id;
+                    let chunk = current.run.chunk;
+                    self.runs.close_ports(job, chunk);
                     self.serve_waiting_streams(slot, run);
                 }
                 Ok(())

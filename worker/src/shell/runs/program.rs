@@ -7,15 +7,16 @@ use std::path::{Path, PathBuf};
 
 use sandbox::relocation::names_path;
 use sandbox::{
-    Connected, CopyOrder, SLOT, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_path, c_string,
+    Connected, CopyOrder, SLOT, ShownDirectory, StartProgram, WORKER_EXECUTABLE, WORKER_NAME,
+    c_path, c_string,
 };
 use wire::job::{JobMount, JobSpec, STDIN_PATH, WORK_DIRECTORY, as_path};
 use wire::limit::NAME_SIZE_MAX;
 use wire::stream::{ClientStdin, SessionCommand};
 use wire::view::JobView;
 
-use super::chunk_run::{ChunkRun, working_directory};
-use super::environment::BaseEnvironment;
+use super::chunk_run::{ChunkRun, machine_name, working_directory};
+use super::environment::{BaseEnvironment, path_bytes};
 use super::error::ProgramError;
 use super::images::UnpackedImage;
 use super::isolation::Isolation;
@@ -38,6 +39,9 @@ pub(crate) struct SlotPlace<'a> {
     /// All memory that the worker offers, in bytes.
     pub(crate) worker_memory: u64,
 }
+
+/// Where the agent of a member sees the slot's directory without the inputs below it.
+const WRITTEN: &str = "/.written";
 
 impl BaseEnvironment {
     /// Returns the command that starts this run. If the run uses an image, this also prepares the
@@ -64,7 +68,23 @@ impl BaseEnvironment {
         if start.program.is_empty() {
             start.program = start.arguments[0].clone();
         }
-        with_transfer(start, run)
+        with_agent(with_transfer(start, run)?, run, directory, slot)
+    }
+
+    /// See `StartProgram::hosts`.
+    fn host_entries(&self, run: &ChunkRun) -> Vec<(String, String)> {
+        let entries = match (&run.roster, &run.hosts[..]) {
+            (Some(roster), _) => roster.host_entries(),
+            (None, [own]) if run.job.spec.is_of_slurm() && own.name != machine_name() => {
+                vec![(self.ip, &*own.name)]
+            }
+            (None, _) => Vec::new(),
+        };
+
+        let entries = entries.into_iter();
+        entries
+            .map(|(ip, name)| (ip.to_string(), name.into()))
+            .collect()
     }
 
     /// The command of a run, before a container runtime or a transfer is put in front of it.
@@ -120,7 +140,7 @@ impl BaseEnvironment {
             stdin: stdin
                 .as_ref()
                 .map_or(Ok(c"/dev/null".into()), |(_, place)| c_string(&**place))?,
-            connected: match spec.inputs.client_stdin {
+            connected: match run.client_stdin() {
                 ClientStdin::Unused => Connected::Nothing,
                 ClientStdin::Withheld | ClientStdin::Pipe => Connected::Pipes,
                 ClientStdin::Terminal(size) => Connected::Terminal(size),
@@ -143,6 +163,7 @@ impl BaseEnvironment {
             program_directory: program_directory.as_deref().map(c_path).transpose()?,
             previous: previous.as_deref().map(c_path).transpose()?,
             host_tmp: spec.host.host_tmp,
+            hosts: self.host_entries(run),
             changes: slot.changes,
             copy: slot.copy.clone(),
             user: run.user.as_ref().map(|user| user.ids.clone()),
@@ -323,6 +344,50 @@ fn with_transfer(mut start: StartProgram, run: &ChunkRun) -> Result<StartProgram
     })
 }
 
+/// Puts the agent in front of the command of a member.
+fn with_agent(
+    mut start: StartProgram,
+    run: &ChunkRun,
+    directory: &Directory,
+    slot: &SlotPlace<'_>,
+) -> Result<StartProgram, ProgramError> {
+    let Some(roster) = &run.roster else {
+        return Ok(start);
+    };
+
+    let program = std::mem::replace(&mut start.program, c_string(WORKER_EXECUTABLE)?);
+    let words = [c_string(WORKER_NAME)?, c"member".into(), program];
+    start.arguments.splice(..0, words);
+
+    let mut written = slot.path.join("zg");
+    if slot.isolation.has_sandbox() {
+        written = WRITTEN.into();
+        start.shown.push(ShownDirectory {
+            files: Some(c_path(slot.path)?),
+            source: c"zg".into(),
+            at: c_path(&written)?,
+            is_shared: false,
+        });
+    }
+
+    let zg = slot.isolation.zg_directory(slot.path);
+    let place = slot.isolation.folder_place(&run.job.spec.project);
+    let folder = run.has_inputs().then(|| gang::FolderPaths {
+        current: path_bytes(&zg.join(&place)),
+        original: path_bytes(&run.original_folder(&zg, directory)),
+        written: path_bytes(&written.join(&place)),
+    });
+    let variable = format!("{}={}", gang::ROSTER_VARIABLE, roster.to_json(folder));
+    start.variables.insert(0, c_string(variable)?);
+
+    // The output of commands goes through member 0.
+    if 0 < roster.rank {
+        start.stdout_file = None;
+        start.stderr_file = None;
+    }
+    Ok(start)
+}
+
 /// The file name of a program that comes with its job.
 pub(crate) fn program_name(spec: &JobSpec) -> &[u8] {
     let name = spec
@@ -353,7 +418,8 @@ mod tests {
     fn start_of(job: JobDetails, has_sandbox: bool) -> StartProgram {
         let root = tempfile::tempdir().expect("a directory");
         let directory = Directory::open(root.path(), root.path()).expect("we own it");
-        let environment = BaseEnvironment::new(NodeId([2; 16]), "w1", Arc::default());
+        let environment =
+            BaseEnvironment::new(NodeId([2; 16]), "w1", [10, 0, 0, 1].into(), Arc::default());
         let row = TableRow(vec![(LINE_COLUMN.into(), b"b c".to_vec())]);
         let run = ChunkRun {
             node: "w1".into(),

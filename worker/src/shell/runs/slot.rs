@@ -146,6 +146,8 @@ impl Slot {
             .current
             .as_mut()
             .filter(|current| current.has_started && !current.is_recorded)
+            // The files of one member are of no use without those of the others.
+            .filter(|current| current.run.roster.is_none())
         else {
             return;
         };

@@ -30,8 +30,10 @@ impl ViewPlanner<'_> {
             self.store_environment(path, true);
         }
 
+        // Members that wait for files miss the time in which their programs must find each other.
+        let is_stored_now = !self.files.options.is_attended || self.request.nodes.is_some();
         for path in &self.wanted.active {
-            self.store_environment(path, !self.files.options.is_attended);
+            self.store_environment(path, is_stored_now);
         }
         if !self.wanted.used.is_empty() {
             self.plan.project.architecture = Some(std::env::consts::ARCH.into());

@@ -101,12 +101,16 @@ fn text(
 
 /// The cells that every row has. `names` are those of the nodes.
 fn cells(job: &JobRecord, chunk: &ChunkRecord, names: &BTreeMap<NodeId, String>) -> Vec<String> {
-    let node = chunk
-        .node
-        .map_or_else(none, |node: NodeId| match names.get(&node) {
-            Some(name) => printable(name.as_bytes()),
-            None => shape::node_id(node).unwrap_or_else(none),
-        });
+    let workers: Vec<String> = chunk
+        .workers()
+        .iter()
+        .filter_map(|node| names.get(node).cloned().or_else(|| shape::node_id(*node)))
+        .collect();
+    let node = if workers.is_empty() {
+        none()
+    } else {
+        workers.join(",")
+    };
     let result = chunk.result.as_ref();
     let end = match result.map(|result| (result.exit_code, result.signal)) {
         Some((_, Some(signal))) => format!("signal {signal}"),

@@ -28,7 +28,7 @@ pub struct JobChanges {
     /// The worker that reported the failures or was lost. `None` for other requests.
     pub holder: Option<ChunkHolder>,
     /// Chunks that this worker no longer holds. Some of them may not have ended.
-    pub(super) freed: Vec<ChunkRange>,
+    pub freed: Vec<ChunkRange>,
     /// Chunks that wait for a retry.
     pub(super) waiting: Vec<Retry>,
     /// Those of them that wait for an answer about the view first.

@@ -53,8 +53,6 @@ impl AcceptedJob {
                 self.accept(worker, attempt, range, run);
                 self.end(range, ChunkState::Finished, &mut changes);
             }
-
-            changes.freed.extend(self.open.ranges_in(run.range()));
         }
 
         self.finish(stamp, &mut changes);
@@ -199,7 +197,12 @@ impl AcceptedJob {
     ) -> JobChanges {
         let mut changes = JobChanges::default();
         changes.freed.extend(self.open_in(range));
-        for (piece, tries) in self.open_where(range, |tries| tries.attempt == attempt) {
+
+        let unheld = self.unheld(range).into_iter();
+        let lost: Vec<(ChunkRange, Tries)> = unheld
+            .flat_map(|part| self.open_where(part, |tries| tries.attempt == attempt))
+            .collect();
+        for (piece, tries) in lost {
             let crashes = tries.crashes + u32::from(is_crash);
             let stops = tries.stops + u32::from(!is_crash);
             if is_crash && crashes >= self.settings.retry.crash_limit || attempt == u32::MAX {

@@ -11,6 +11,9 @@ use wire::{ChunkRange, WallTime};
 use super::super::WorkerBoot;
 use super::{AcceptedJob, ChunkHolder, JobChanges};
 
+/// A run that may overlap with its next attempt is given up after this part of its age.
+pub const AGE_DIVISOR: u32 = 10;
+
 /// The run that holds a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct Holder {
@@ -27,42 +30,88 @@ pub struct Holder {
 }
 
 /// Why a run no longer holds its chunk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Enumeration)]
 pub enum Release {
     /// Its result has arrived, and is applied next.
-    Reported,
+    Reported = 0,
     /// Its worker no longer lists it.
-    Returned,
+    Returned = 1,
     /// Its worker was silent for too long, or has restarted.
-    GivenUp,
+    GivenUp = 2,
 }
 
 impl AcceptedJob {
     /// True if a worker may become the holder of this attempt.
     pub fn may_lease(&self, chunk: u32, attempt: u32) -> bool {
         self.settings.is_leased
+            && !self.has_members()
             && self.open.contains(chunk)
             && self.tries.of(chunk).attempt == attempt
             && !self.holders.contains_key(&chunk)
     }
 
+    pub(super) fn held_chunks(&self) -> impl Iterator<Item = u32> {
+        self.holders.keys().chain(self.gangs.keys()).copied()
+    }
+
     /// The chunks that have ended while their runs may go on.
     pub fn stopping(&self) -> impl Iterator<Item = u32> {
-        let held = self.holders.keys().copied();
+        let held = self.held_chunks();
         held.filter(|chunk| !self.open.contains(*chunk))
     }
 
+    /// In the order of the chunks. A chunk with a gang may have several.
     pub fn holders_in(&self, range: ChunkRange) -> impl Iterator<Item = (u32, &Holder)> {
-        self.holders
+        let plain = self.holders.range(range.first..);
+        let members = self
+            .gangs
             .range(range.first..)
+            .flat_map(|(chunk, gang)| gang.holders().map(move |holder| (chunk, holder)));
+
+        plain
+            .chain(members)
             .map(|(chunk, holder)| (*chunk, holder))
             .take_while(move |(chunk, _)| range.contains(*chunk))
     }
 
+    pub fn holders_of(&self, chunk: u32) -> impl Iterator<Item = &Holder> {
+        let holders = self.holders_in(ChunkRange::one(chunk));
+        holders.map(|(_, holder)| holder)
+    }
+
+    /// Those of `holders_in` that may run: all but the candidates of gangs.
+    pub fn started_holders(&self, range: ChunkRange) -> impl Iterator<Item = (u32, &Holder)> {
+        self.holders_in(range)
+            .filter(|(chunk, _)| !self.has_members() || self.started_gang(*chunk).is_some())
+    }
+
     /// The parts of `range` that have no holder.
     pub fn unheld(&self, range: ChunkRange) -> Vec<ChunkRange> {
-        let held = self.holders_in(range);
-        complement(range, held.map(|(chunk, _)| ChunkRange::one(chunk)))
+        let mut held: Vec<u32> = self.holders_in(range).map(|(chunk, _)| chunk).collect();
+        held.dedup();
+        complement(range, held.into_iter().map(ChunkRange::one))
+    }
+
+    /// The parts of `range` that the `lost` of a load balancer takes from this boot.
+    pub fn losable(&self, of: WorkerBoot, range: ChunkRange) -> Vec<ChunkRange> {
+        let kept = self
+            .started_holders(range)
+            .filter(|(_, holder)| !self.has_members() || holder.of == of);
+        complement(range, kept.map(|(chunk, _)| ChunkRange::one(chunk)))
+    }
+
+    /// True if a silence of this length, which ends at `now`, gives the holder up. It has lasted
+    /// for the grace period.
+    pub fn is_overdue(&self, chunk: u32, holder: &Holder, silence_ms: u64, now: WallTime) -> bool {
+        let wait_ms = match self.gangs.get(&chunk).map(|gang| gang.started_at) {
+            Some(None) => 0,
+            Some(Some(started_at)) if !self.settings.forbids_overlap => {
+                let since_start_ms = now.0.saturating_sub(started_at.0) / 1_000;
+                since_start_ms.saturating_sub(silence_ms) / u64::from(AGE_DIVISOR)
+            }
+            Some(Some(_)) | None => holder.wait_ms,
+        };
+        wait_ms.min(holder.wait_ms) <= silence_ms
     }
 
     /// The event that announces the holder of an open chunk.
@@ -78,13 +127,22 @@ impl AcceptedJob {
 
     /// Removes the holder of a chunk. Without a result, an open chunk gets a new attempt, so that
     /// no two runs ever hold the same one.
-    pub fn release(&mut self, chunk: u32, why: Release, stamp: WallTime) -> JobChanges {
+    pub fn release(
+        &mut self,
+        chunk: u32,
+        of: WorkerBoot,
+        why: Release,
+        stamp: WallTime,
+    ) -> JobChanges {
+        if self.has_members() {
+            return self.release_member(chunk, of, why, stamp);
+        }
+
         let holder = self.holders.remove(&chunk).expect("the chunk has a holder");
 
         let mut changes = JobChanges::default();
         if !self.open.contains(chunk) {
-            changes.stopped = Some(chunk);
-            self.finish(stamp, &mut changes);
+            changes = self.end_stopping(chunk, stamp);
         } else if why != Release::Reported {
             let is_crash = why == Release::GivenUp;
             changes = self.lose(ChunkRange::one(chunk), holder.attempt, is_crash, stamp);
@@ -94,6 +152,16 @@ impl AcceptedJob {
                 attempt_max: holder.attempt,
             });
         }
+        changes
+    }
+
+    /// Applies the release of the last holder of a chunk that has ended.
+    pub(super) fn end_stopping(&mut self, chunk: u32, stamp: WallTime) -> JobChanges {
+        let mut changes = JobChanges {
+            stopped: Some(chunk),
+            ..JobChanges::default()
+        };
+        self.finish(stamp, &mut changes);
         changes
     }
 }

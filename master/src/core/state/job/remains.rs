@@ -23,7 +23,7 @@ pub struct Remains {
     /// The records, by attempt. Each attempt of a chunk has at most one record.
     #[bilrost(1)]
     by_attempt: BTreeMap<u32, ResultRuns>,
-    /// The files that contain their outputs.
+    /// The files that contain their outputs, or those that members have reported to their gangs.
     #[bilrost(tag(2), encoding(packed))]
     pub files: BTreeSet<FileId>,
 }
@@ -63,18 +63,6 @@ impl Remains {
         true
     }
 
-    /// Removes and returns the files that no longer contain any remains.
-    fn drop_unused_files(&mut self) -> Vec<FileId> {
-        let used: BTreeSet<FileId> = self
-            .by_attempt
-            .values()
-            .flat_map(ResultRuns::files)
-            .collect();
-        self.files
-            .extract_if(.., |file| !used.contains(file))
-            .collect()
-    }
-
     /// The remains of the chunks in `range`, by chunk and attempt.
     pub fn read(&self, range: ChunkRange) -> Vec<AcceptedResult> {
         let mut read: Vec<AcceptedResult> = self
@@ -103,6 +91,18 @@ fn replaces(new: &ChunkResult, known: &ChunkResult) -> bool {
 }
 
 impl AcceptedJob {
+    /// Removes and returns the files that contain neither remains nor the outputs of a member.
+    pub fn drop_unused_files(&mut self) -> Vec<FileId> {
+        let attempts = self.remains.by_attempt.values();
+        let used: BTreeSet<FileId> = attempts
+            .flat_map(ResultRuns::files)
+            .chain(self.member_files())
+            .collect();
+
+        let files = &mut self.remains.files;
+        files.extract_if(.., |file| !used.contains(file)).collect()
+    }
+
     /// True if the chunk has a result that makes this record redundant. `is_success` is true if
     /// this run succeeded.
     ///
@@ -169,7 +169,7 @@ impl AcceptedJob {
         (
             kept,
             if has_dropped {
-                self.remains.drop_unused_files()
+                self.drop_unused_files()
             } else {
                 Vec::new()
             },

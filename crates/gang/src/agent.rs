@@ -1,0 +1,215 @@
+//! The agent: the program with which a worker starts a member.
+//!
+//! It serves `zg on` until the worker ends it. On member 0 it first waits for all others, and then
+//! runs the job's command, and ends as that has.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::ffi::OsString;
+use std::fs::File;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
+use std::os::unix::process::ExitStatusExt;
+use std::process::{ExitCode, ExitStatus};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use std::{env, process, thread};
+
+use crate::exchange::Exchange;
+use crate::on::EXIT_CODE_FAILED;
+use crate::server::{Server, exit_code_of};
+use crate::stale::StaleFiles;
+use crate::variables::{ROSTER_VARIABLE, own_directory};
+use crate::{Roster, channel, each, signal};
+
+/// How long a port may stay taken, or that of another member unreachable.
+const PORT_WAIT: Duration = Duration::from_secs(15);
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// Set when the worker has sent SIGTERM.
+static IS_STOPPING: AtomicBool = AtomicBool::new(false);
+
+/// Runs the agent. `words` are the job's program, and then its complete `argv`.
+pub fn main(words: &[OsString]) -> ExitCode {
+    let Err(error) = run(words);
+    eprintln!("zg: {error}");
+    EXIT_CODE_FAILED.into()
+}
+
+/// Listens on all addresses of the family of `ip`.
+pub fn listen(ip: IpAddr, port: u16) -> io::Result<TcpListener> {
+    match ip {
+        IpAddr::V4(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)),
+        IpAddr::V6(_) => TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)),
+    }
+}
+
+fn run(words: &[OsString]) -> io::Result<Infallible> {
+    let given = env::var(ROSTER_VARIABLE).ok().zip(own_directory());
+    let Some((roster, directory)) = given.filter(|_| 2 <= words.len()) else {
+        return Err(io::Error::other("only a worker can start a member"));
+    };
+    let roster: Roster = serde_json::from_str(&roster)?;
+    let listener = take_port(&roster)?;
+
+    if roster.rank == 0 {
+        check_hosts(&roster)?;
+        for rank in 1..roster.peers.len() {
+            wait_for(&roster, rank)?;
+        }
+    }
+
+    roster.write_files(&directory)?;
+    let new_file = directory.metadata()?;
+    let exchange = roster
+        .folder
+        .clone()
+        .map(|folder| Exchange::new(&roster, StaleFiles::new(folder, roster.rank, &new_file)));
+    let server = Server::new(roster, words.to_vec(), exchange);
+
+    start_threads(&server, listener);
+    if server.roster.rank == 0 {
+        signal::exit_like(lead(&server)?);
+    }
+
+    while !IS_STOPPING.load(Ordering::SeqCst) {
+        thread::park();
+    }
+    wait_for_sessions(&server);
+    signal::exit_like(ExitStatus::from_raw(libc::SIGTERM))
+}
+
+/// Runs the job as member 0.
+fn lead(server: &Arc<Server>) -> io::Result<ExitStatus> {
+    let shared = server.clone();
+    thread::spawn(move || shared.exchange.as_ref().map(Exchange::repeat));
+
+    let status = if server.roster.is_on_each {
+        each::run(&server.roster, &IS_STOPPING)?
+    } else {
+        run_command(server)?
+    };
+
+    let exchange = server.exchange.as_ref().filter(|_| status.success());
+    let checked = exchange.map_or(Ok(()), |exchange| exchange.with_all(true));
+
+    // During a stop, the other members may be gone already.
+    if IS_STOPPING.load(Ordering::SeqCst) {
+        wait_for_sessions(server);
+        return Ok(status);
+    }
+    checked.map(|()| status)
+}
+
+/// Runs the job's command with the streams and the terminal of this process.
+fn run_command(server: &Server) -> io::Result<ExitStatus> {
+    let null = File::open("/dev/null")?;
+    let mut command = server.job_command();
+    signal::unblock_in(&mut command);
+    let mut child = command.spawn().unwrap_or_else(|error| {
+        eprintln!(
+            "zg: cannot run {}: {error}",
+            command.get_program().display()
+        );
+        process::exit(exit_code_of(&error).into())
+    });
+
+    // The worker can notice that the command closes its input only if this process has none.
+    let _ = rustix::stdio::dup2_stdin(null);
+    server.job_pid.store(child.id() as i32, Ordering::SeqCst);
+    let status = child.wait();
+    server.job_pid.store(0, Ordering::SeqCst);
+    status
+}
+
+/// The worker listens on the port until it has learnt of this start.
+fn take_port(roster: &Roster) -> io::Result<TcpListener> {
+    let own = roster.own();
+    let bound = retry(|| {
+        if roster.is_local() {
+            TcpListener::bind((own.ip, own.port))
+        } else {
+            listen(own.ip, own.port)
+        }
+    });
+    bound.map_err(|error| io::Error::other(format!("cannot listen on port {}: {error}", own.port)))
+}
+
+fn check_hosts(roster: &Roster) -> io::Result<()> {
+    let mut seen = BTreeSet::new();
+    for peer in &roster.peers {
+        let why = if !seen.insert(&peer.host) {
+            "which another member has too"
+        } else if peer.ip.is_loopback() && !roster.is_local() {
+            "which other machines cannot reach"
+        } else {
+            continue;
+        };
+        return Err(io::Error::other(format!(
+            "worker {} has the address {}, {why}. Start it with another --address, or use \
+             --exclude-node",
+            peer.worker, peer.ip
+        )));
+    }
+    Ok(())
+}
+
+/// Waits until the agent of a member answers. Before that, its worker lets connections wait, and
+/// then resets them. So a member may take any time to prepare, and a blocked port is still noticed.
+fn wait_for(roster: &Roster, rank: usize) -> io::Result<()> {
+    let reached = retry(|| channel::call(roster, rank));
+
+    let peer = &roster.peers[rank];
+    reached.map(drop).map_err(|error| {
+        io::Error::other(format!(
+            "{} cannot reach {} at {}, port {}: {error}. Members need all TCP ports of each \
+             other: check the firewall, and the --address of that worker",
+            roster.own().worker,
+            peer.worker,
+            peer.ip,
+            peer.port
+        ))
+    })
+}
+
+/// Tries again for `PORT_WAIT` after the first failure.
+fn retry<T>(attempt: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    let mut outcome = attempt();
+    let clock = node::Clock::new();
+    let deadline = clock.now() + PORT_WAIT;
+
+    while outcome.is_err() && clock.now() < deadline {
+        thread::sleep(PAUSE);
+        outcome = attempt();
+    }
+    outcome
+}
+
+fn start_threads(server: &Arc<Server>, listener: TcpListener) {
+    signal::block();
+
+    let serving = server.clone();
+    thread::spawn(move || serving.serve(&listener));
+
+    let server = server.clone();
+    let main = thread::current();
+    thread::spawn(move || {
+        loop {
+            let number = signal::next().number;
+            let job_pid = server.job_pid.load(Ordering::SeqCst);
+            if number == libc::SIGTERM {
+                IS_STOPPING.store(true, Ordering::SeqCst);
+                main.unpark();
+            } else if signal::RELAYED < number && job_pid != 0 {
+                let _ = signal::send(job_pid, number - signal::RELAYED);
+            }
+        }
+    });
+}
+
+fn wait_for_sessions(server: &Server) {
+    while 0 < server.sessions.load(Ordering::SeqCst) {
+        thread::sleep(PAUSE);
+    }
+}

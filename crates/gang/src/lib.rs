@@ -1,0 +1,27 @@
+//! What runs inside the members of a chunk with `--nodes`: their agent, and `zg on`.
+//!
+//! Both have only the rights of the job. They talk to the other members, and never to the cluster.
+//! See `doc/decisions/0036-gangs.md`.
+
+pub mod agent;
+mod channel;
+mod each;
+mod exchange;
+mod input;
+mod lines;
+mod member;
+mod message;
+pub mod mpi;
+pub mod on;
+mod roster;
+mod server;
+mod session;
+mod signal;
+mod stale;
+mod variables;
+
+pub use member::OwnMember;
+pub use roster::{Peer, Roster};
+pub use signal::signal_for_member;
+pub use stale::FolderPaths;
+pub use variables::{ROSTER_VARIABLE, is_launcher_variable};

@@ -1,0 +1,104 @@
+//! The member that this process runs in, as its agent knows it.
+//!
+//! The secret is in no file, and not among the variables of programs, which MPI sends to other
+//! machines in the clear. It is read from the variables of the agent.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+use std::{env, fs, io};
+
+use rustix::fs::Mode;
+use rustix::process::{Resource, getrlimit, umask};
+use wire::bytes_text;
+
+use crate::message::{Message, RemoteCommand, Variables};
+use crate::variables::{AGENT_LINK, ROSTER_VARIABLE, own_directory};
+use crate::{Roster, channel};
+
+pub struct OwnMember {
+    pub roster: Roster,
+    /// The variables and the working directory with which the member has started.
+    variables: Variables,
+    directory: PathBuf,
+    /// The process that sends the signals of the worker.
+    pub(crate) slot: i32,
+}
+
+impl OwnMember {
+    /// `None` outside of a chunk with `--nodes`.
+    pub fn find() -> io::Result<Option<Self>> {
+        let Some(directory) = own_directory() else {
+            return Ok(None);
+        };
+
+        let agent = directory.join(AGENT_LINK);
+        let found = Self::of_agent(&agent)
+            .map_err(|error| io::Error::other(format!("cannot read {}: {error}", agent.display())));
+        found.map(Some)
+    }
+
+    fn of_agent(agent: &std::path::Path) -> io::Result<Self> {
+        let mut variables = Variables::new();
+        for pair in fs::read(agent.join("environ"))?.split(|byte| *byte == 0) {
+            if let Some(at) = pair.iter().position(|byte| *byte == b'=') {
+                variables.insert(pair[..at].to_vec(), pair[at + 1..].to_vec());
+            }
+        }
+        let roster = variables.remove(ROSTER_VARIABLE.as_bytes());
+
+        let status = fs::read_to_string(agent.join("status"))?;
+        let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
+
+        Ok(Self {
+            roster: serde_json::from_slice(&roster.unwrap_or_default())?,
+            variables,
+            directory: fs::read_link(agent.join("cwd"))?,
+            slot: parent.and_then(|pid| pid.trim().parse().ok()).unwrap_or(1),
+        })
+    }
+
+    /// Asks a member for the variables with which it has started.
+    pub fn variables_of(&self, rank: usize) -> io::Result<BTreeMap<String, String>> {
+        let reply = channel::ask(&self.roster, rank, &Message::Describe)?;
+        let Message::Variables(variables) = reply else {
+            return Err(io::ErrorKind::InvalidData.into());
+        };
+        let pairs = variables.into_iter();
+        Ok(pairs
+            .map(|(name, value)| (bytes_text(&name), bytes_text(&value)))
+            .collect())
+    }
+
+    /// A command that takes along this process's directory, the variables that have changed since
+    /// the start of the member, and those named in `passed`. All others describe its own member.
+    pub(crate) fn command(
+        &self,
+        words: Vec<OsString>,
+        passed: &[OsString],
+    ) -> io::Result<RemoteCommand> {
+        let mut unset = self.variables.clone();
+        let mut set = Variables::new();
+        for (name, value) in env::vars_os() {
+            let original = unset.remove(name.as_encoded_bytes());
+            if original.as_deref() != Some(value.as_encoded_bytes()) || passed.contains(&name) {
+                set.insert(name.into_vec(), value.into_vec());
+            }
+        }
+
+        let current = env::current_dir()?;
+        let directory = current.strip_prefix(&self.directory).unwrap_or(&current);
+
+        Ok(RemoteCommand {
+            words: words.into_iter().map(OsString::into_vec).collect(),
+            directory: directory.as_os_str().as_encoded_bytes().to_vec(),
+            set,
+            unset: unset.into_keys().collect(),
+            is_task: false,
+            caller: self.roster.rank as u32,
+            umask: Some(umask(Mode::empty()).bits()),
+            stack_size: getrlimit(Resource::Stack).current.or(Some(u64::MAX)),
+        })
+    }
+}

@@ -1,0 +1,84 @@
+//! The messages of a connection to an agent. A connection carries one request.
+
+use std::collections::BTreeMap;
+
+use wire::choice_record;
+
+use crate::stale::ChangedFiles;
+
+/// Environment variables, by name.
+pub(crate) type Variables = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// Maximum number of bytes of a stream in one message.
+pub(crate) const PIECE_SIZE_MAX: usize = 60 * 1024;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub(crate) struct RemoteCommand {
+    /// The program and its arguments; empty = the command of the job, with the member's own input.
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub words: Vec<Vec<u8>>,
+    /// Absolute, or relative to the member's working directory.
+    #[bilrost(tag(2), encoding(plainbytes))]
+    pub directory: Vec<u8>,
+    /// Changes of the member's own variables.
+    #[bilrost(tag(3), encoding(map<plainbytes, plainbytes>))]
+    pub set: Variables,
+    #[bilrost(tag(4), encoding(plainbytes))]
+    pub unset: Vec<Vec<u8>>,
+    /// True for one of several tasks that share their output. Its lines stay whole, and it ends
+    /// with its main process. Any other command also has to close its output, as with ssh.
+    #[bilrost(5)]
+    pub is_task: bool,
+    /// `None` = that of the member.
+    #[bilrost(6)]
+    pub umask: Option<u32>,
+    /// The soft limit of the stack, in bytes, which many scripts for Fortran raise.
+    #[bilrost(7)]
+    pub stack_size: Option<u64>,
+    /// The rank of the member that has sent it.
+    #[bilrost(8)]
+    pub caller: u32,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub(crate) struct Changes {
+    #[bilrost(tag(1), encoding(map<plainbytes, varint>))]
+    pub files: ChangedFiles,
+    /// True once the job's command has succeeded.
+    #[bilrost(2)]
+    pub is_last: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
+pub(crate) enum Message {
+    /// Asks for the member's `Variables`.
+    #[bilrost(tag(1), message)]
+    Describe,
+    #[bilrost(tag(2), encoding(map<plainbytes, plainbytes>))]
+    Variables(Variables),
+    #[bilrost(3)]
+    Run(RemoteCommand),
+    /// Empty at the end of the input.
+    #[bilrost(tag(4), encoding(plainbytes))]
+    Input(Vec<u8>),
+    #[bilrost(tag(5), message)]
+    Taken,
+    #[bilrost(6)]
+    Signal(i32),
+    #[bilrost(tag(7), encoding(plainbytes))]
+    Output(Vec<u8>),
+    #[bilrost(tag(8), encoding(plainbytes))]
+    Error(Vec<u8>),
+    /// The status that `waitpid` has returned.
+    #[bilrost(9)]
+    Exited(i32),
+    /// Like `Input`, but `Taken` follows only when the command has read it.
+    #[bilrost(tag(10), encoding(plainbytes))]
+    Peeked(Vec<u8>),
+
+    /// A request, and its reply.
+    #[bilrost(11)]
+    Changes(Changes),
+}
+
+choice_record!(Message, 1 - 11);

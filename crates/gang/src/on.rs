@@ -1,0 +1,120 @@
+//! `zg on`: runs a command on a member of this chunk.
+
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode, ExitStatus, Stdio};
+use std::{io, thread};
+
+use clap::Parser;
+
+use crate::message::{Message, RemoteCommand};
+use crate::session::Session;
+use crate::{OwnMember, signal};
+
+/// The exit code of ssh for its own errors.
+pub(crate) const EXIT_CODE_FAILED: u8 = 255;
+
+/// Run a command on a member of this chunk, like ssh
+///
+/// It works inside a job with --nodes. A shell runs the words of the command, in the same directory
+/// and with the variables that the caller has set. The exit code is that of the command, or 255 if
+/// the member cannot be reached.
+#[derive(Parser)]
+#[command(name = "zg on")]
+pub struct OnCommand {
+    /// Read no standard input
+    #[arg(short = 'n')]
+    no_input: bool,
+    /// Run the words without a shell, as one of several tasks
+    #[arg(long, hide = true)]
+    task: bool,
+    /// Pass this variable on, even if it is unchanged
+    #[arg(long, hide = true)]
+    pass: Vec<OsString>,
+    /// The member, as a word of $ZG_HOSTS or as a rank, and then the command
+    #[arg(required = true, num_args = 2.., trailing_var_arg = true, value_names = ["HOST", "COMMAND"])]
+    words: Vec<OsString>,
+}
+
+/// Runs `zg on` with the arguments that follow `on`.
+pub fn main(arguments: &[OsString]) -> ExitCode {
+    let words = std::iter::once("zg on".into()).chain(arguments.to_vec());
+    OnCommand::parse_from(words).execute().into()
+}
+
+/// The arguments of `zg` that run the words after them as a task on a member. The task gets the
+/// variables named in `passed` from that `zg`, even where its member has other values.
+pub fn task_arguments<'a>(rank: usize, passed: impl Iterator<Item = &'a str>) -> Vec<String> {
+    let mut arguments = vec!["on".into(), "--task".into()];
+    arguments.extend(passed.map(|name| format!("--pass={name}")));
+    arguments.push(rank.to_string());
+    arguments
+}
+
+impl OnCommand {
+    /// Ends this process as the command ends. Returns an exit code only after an error of its own.
+    pub fn execute(self) -> u8 {
+        match self.run() {
+            Ok(status) => signal::exit_like(status),
+            Err(error) => {
+                eprintln!("zg on {}: {error}", self.words[0].display());
+                EXIT_CODE_FAILED
+            }
+        }
+    }
+
+    fn run(&self) -> io::Result<ExitStatus> {
+        let member = OwnMember::find()?
+            .ok_or_else(|| io::Error::other("this works only inside a job with --nodes"))?;
+        let found = member.roster.find(&self.words[0].to_string_lossy());
+        let rank = found.map_err(io::Error::other)?;
+
+        let words = self.program_words();
+        if rank == member.roster.rank && !self.task {
+            let input = if self.no_input {
+                Stdio::null()
+            } else {
+                Stdio::inherit()
+            };
+            return Err(Command::new(&words[0])
+                .args(&words[1..])
+                .stdin(input)
+                .exec());
+        }
+
+        let command = RemoteCommand {
+            is_task: self.task,
+            ..member.command(words, &self.pass)?
+        };
+        let mut session = Session::start(&member.roster, rank, command)?;
+
+        signal::block();
+        let sender = session.sender.clone();
+        thread::spawn(move || {
+            loop {
+                let received = signal::next();
+                if received.sender != member.slot {
+                    // The main thread reports a lost connection.
+                    let _ = sender.send(&Message::Signal(received.number));
+                }
+            }
+        });
+
+        if self.no_input {
+            session.sender.send(&Message::Input(Vec::new()))?;
+        } else {
+            session.feed();
+        }
+        session.wait()
+    }
+
+    fn program_words(&self) -> Vec<OsString> {
+        let words = &self.words[1..];
+        if self.task {
+            return words.to_vec();
+        }
+
+        let words = words.strip_prefix(&["--".into()]).unwrap_or(words);
+        vec!["/bin/sh".into(), "-c".into(), words.join(" ".as_ref())]
+    }
+}

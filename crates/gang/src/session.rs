@@ -1,0 +1,66 @@
+//! The caller's end of a command on a member.
+
+use std::io;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::sync::mpsc;
+use std::thread;
+
+use crate::channel::{self, Receiver, Sender};
+use crate::lines::write_lines;
+use crate::message::{Message, RemoteCommand};
+use crate::{Roster, input};
+
+pub(crate) struct Session {
+    pub sender: Sender,
+    receiver: Receiver,
+    /// See `input::send`.
+    taken: Option<mpsc::Sender<()>>,
+}
+
+impl Session {
+    pub fn start(roster: &Roster, rank: usize, command: RemoteCommand) -> io::Result<Self> {
+        let (sender, receiver) = channel::call(roster, rank)?;
+        sender.send(&Message::Run(command))?;
+
+        Ok(Self {
+            sender,
+            receiver,
+            taken: None,
+        })
+    }
+
+    /// Sends the standard input of this process to the command, on another thread.
+    pub fn feed(&mut self) {
+        let (tx, rx) = mpsc::channel();
+        self.taken = Some(tx);
+
+        let sender = self.sender.clone();
+        thread::spawn(move || {
+            // The command must not take an error for the end of its input.
+            if let Err(error) = input::send(&sender, &rx) {
+                eprintln!("zg on: cannot read standard input: {error}");
+                sender.close();
+            }
+        });
+    }
+
+    /// Prints the output of the command until it has ended.
+    pub fn wait(mut self) -> io::Result<ExitStatus> {
+        loop {
+            match self.receiver.receive()? {
+                Message::Output(bytes) => write_lines(io::stdout().lock(), &bytes)?,
+                Message::Error(bytes) => write_lines(io::stderr().lock(), &bytes)?,
+                Message::Taken => _ = self.taken.as_ref().map(|tx| tx.send(())),
+                Message::Exited(status) => return Ok(ExitStatus::from_raw(status)),
+                Message::Describe
+                | Message::Variables(_)
+                | Message::Changes(_)
+                | Message::Run(_)
+                | Message::Input(_)
+                | Message::Peeked(_)
+                | Message::Signal(_) => return Err(io::ErrorKind::InvalidData.into()),
+            }
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Signals in a member.
+//!
+//! Each worker signals the processes of its own member. So `zg on` passes on only the signals of
+//! other senders, and no program gets one twice.
+
+use std::io;
+use std::mem::MaybeUninit;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Command, ExitStatus};
+
+use wire::SignalTarget;
+
+use crate::Roster;
+
+/// An agent that gets this number plus that of a signal sends the signal to the job's command.
+/// These are real-time signals, which no user can ask for.
+pub(crate) const RELAYED: i32 = 34;
+
+/// The signals that keep their effect on the agent and on `zg on`.
+const UNBLOCKED: [i32; 7] = [
+    libc::SIGCHLD,
+    libc::SIGCONT,
+    libc::SIGPIPE,
+    libc::SIGTSTP,
+    libc::SIGTTIN,
+    libc::SIGTTOU,
+    libc::SIGWINCH,
+];
+
+/// What a worker sends to a member for a signal that the job's owner has asked for. Its main
+/// process is the agent, but the signal must reach the programs.
+pub fn signal_for_member(roster: &Roster, number: u8, target: SignalTarget) -> (u8, SignalTarget) {
+    match target {
+        SignalTarget::Program => (number.saturating_add(RELAYED as u8), target),
+        SignalTarget::Steps if roster.rank == 0 => (number, target),
+        SignalTarget::Steps | SignalTarget::Children | SignalTarget::All => {
+            (number, SignalTarget::Children)
+        }
+    }
+}
+
+pub(crate) struct Received {
+    pub number: i32,
+    /// A process id; 0 = the kernel, or a process outside the sandbox.
+    pub sender: i32,
+}
+
+fn blocked_set() -> libc::sigset_t {
+    let mut set = MaybeUninit::uninit();
+    // SAFETY: `sigfillset` initializes the set.
+    unsafe {
+        libc::sigfillset(set.as_mut_ptr());
+        for number in UNBLOCKED {
+            libc::sigdelset(set.as_mut_ptr(), number);
+        }
+        set.assume_init()
+    }
+}
+
+fn change_mask(how: i32) {
+    // SAFETY: the set is valid, and the old one is not asked for.
+    unsafe { libc::pthread_sigmask(how, &blocked_set(), std::ptr::null_mut()) };
+}
+
+/// Keeps signals for `next`. Call it before any thread is started.
+pub(crate) fn block() {
+    change_mask(libc::SIG_BLOCK);
+}
+
+pub(crate) fn unblock_in(command: &mut Command) {
+    // SAFETY: the closure calls only functions that are safe after a fork.
+    unsafe {
+        command.pre_exec(|| {
+            change_mask(libc::SIG_UNBLOCK);
+            Ok(())
+        })
+    };
+}
+
+/// Waits for a blocked signal.
+pub(crate) fn next() -> Received {
+    loop {
+        let mut info = MaybeUninit::<libc::siginfo_t>::zeroed();
+        // SAFETY: both pointers are valid, and all zeros are a valid `siginfo_t`.
+        let received = unsafe {
+            Received {
+                number: libc::sigwaitinfo(&blocked_set(), info.as_mut_ptr()),
+                sender: info.assume_init().si_pid(),
+            }
+        };
+        if 0 < received.number {
+            return received;
+        }
+    }
+}
+
+/// Sends a signal to a process, or with a negative `pid` to a process group.
+pub(crate) fn send(pid: i32, number: i32) -> io::Result<()> {
+    // SAFETY: the call has no pointers.
+    match unsafe { libc::kill(pid, number) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// Ends this process as another one has ended.
+pub(crate) fn exit_like(status: ExitStatus) -> ! {
+    let Some(number) = status.signal() else {
+        std::process::exit(status.code().unwrap_or(1));
+    };
+
+    // SAFETY: none of these calls has a pointer. The first prevents a core dump.
+    unsafe {
+        libc::prctl(libc::PR_SET_DUMPABLE, 0);
+        libc::signal(number, libc::SIG_DFL);
+        libc::raise(number);
+    }
+    change_mask(libc::SIG_UNBLOCK);
+    std::process::exit(128 + number)
+}

@@ -1,0 +1,220 @@
+"""A chunk with `--nodes` runs on machines that share no files, and ends on all of them."""
+
+import shutil
+
+import pytest
+
+from lab import Cluster, until
+from lab.cluster import KINDS
+from lab.software import REPOSITORY
+
+RUN = "zg run --nodes 2 --get ."
+SUM = r"""#include <mpi.h>
+#include <stdio.h>
+#include <stdlib.h>
+int main() {
+  int rank, sum;
+  MPI_Init(0, 0);
+  MPI_Comm_rank(MPI_COMM_WORLD, &rank);
+  MPI_Allreduce(&rank, &sum, 1, MPI_INT, MPI_SUM, MPI_COMM_WORLD);
+  printf("rank %d, sum %d, member %s\n", rank, sum, getenv("ZG_NODE_RANK"));
+  return MPI_Finalize();
+}
+"""
+PACKAGES = "python=3.11 openmpi=5 mpi4py pytorch-cpu distributed ray-core pyspark openjdk=17"
+
+
+@pytest.fixture(scope="module")
+def cluster(programs):
+    with Cluster(programs, rootless=True) as cluster:
+        for worker in cluster.workers:
+            worker.root.ok("ip link add docker0 up type bridge")
+            worker.root.ok("ip address add 172.17.0.1/16 dev docker0")
+        yield cluster
+
+
+def run(ann, script, options=""):
+    ann.write({"job.sh": f"#!/bin/bash\n{script}\n"})
+    return ann.run(f"{RUN} {options} ./job.sh")
+
+
+def submit(ann, script, options, ready):
+    """Returns the job when its output has the word `ready` so many times."""
+    ann.write({"job.sh": f"#!/bin/bash\n{script}\n"})
+    job = ann.ok(f"zg -q submit --nodes 2 {options} ./job.sh").strip()
+    until("it is ready", lambda: ann.run(f"zg logs {job}").output.count("ready") == ready)
+    return job
+
+
+def test_members_know_each_other(cluster, ann):
+    first, second = (worker.address for worker in cluster.workers)
+    line = "echo $ZG_NODE_RANK of $ZG_NODES $ZG_HEAD_ADDRESS $(getent hosts $ZG_HOSTS)"
+    hosts = f"{first} {first} worker1 {second} worker2"
+    ann.ok(f"{RUN} --on-each sh -c '{line}' | sort", f"0 of 2 {hosts}\n1 of 2 {hosts}\n")
+
+
+def test_zg_on_acts_like_ssh(ann):
+    ann.write({"sub/file": "in sub\n"})
+    script = """
+        export WORD='a  b'; cd sub
+        zg on worker2 'echo "$WORD" $ZG_NODE_RANK $(hostname); cat file; exit 7'; echo $?
+        seq 500000 | zg on 1 cat | cmp - <(seq 500000) && echo same
+        zg on worker3 true; echo $?
+        zg on 1 yes | head -1
+        env | grep -c ZG_ROSTER"""
+    ended = run(ann, script)
+    assert ended.output == "a  b 1 worker2\nin sub\n7\nsame\n255\ny\n0\n", ended
+    assert "Its members are: worker1 worker2" in ended.error
+
+
+def test_zg_on_leaves_the_list_of_a_loop_alone(ann):
+    loop = "while read n; do zg on 1 echo $n; done"
+    ended = run(ann, f"seq 2 | {loop}; seq 3 4 > /tmp/list; {loop} < /tmp/list")
+    assert ended.output.split() == ["1", "2", "3", "4"], ended
+
+
+def test_the_files_of_all_members_form_one_result(ann):
+    script = "r=$ZG_NODE_RANK; mkdir d; echo $r > d/own$r; echo x > same; echo $r > clash"
+    ended = run(ann, script, "--on-each")
+    assert "member 1 are in zg-rank-1/: 'clash'" in ended.error, ended
+
+    expected = "clash:0 d/own0:0 d/own1:1 same:x zg-rank-1/clash:1\n"
+    ann.ok("grep -r . clash d same zg-* | sort | xargs", expected)
+
+
+def check_old_copies(ann):
+    """A member that reads its old copy of a changed file would give a wrong result."""
+    ann.write({"data/file": "old\n", "tool": "#!/bin/sh\necho old\n"})
+    for script, reader, options in [
+        ("sed -i s/old/new/ tool; zg on 1 ./tool", 1, ""),
+        ("zg on 1 'echo new > data/file'; read line < data/file", 0, ""),
+        ("[ $ZG_NODE_RANK = 0 ] && : > tool || while sleep 1; do ./tool; done", 1, "--on-each"),
+    ]:
+        ann.write({"job.sh": f"#!/bin/bash\n{script}\n"})
+        ann.fails(f"zg run --nodes 2 {options} ./job.sh", f"member {reader} has opened the old")
+
+    script = """
+        chmod 700 tool; zg on 1 ./tool
+        for rank in 0 1; do zg on $rank sed -i s/old/new/ tool; done
+        zg on 1 ./tool > data/file; cat data/file"""
+    ended = run(ann, script)
+    assert (ended.code, ended.output) == (0, "old\nnew\n"), ended
+
+
+def test_no_member_reads_an_old_copy(ann):
+    check_old_copies(ann)
+    ann.fails(f"{RUN} sh -c 'rm tool; zg on 1 ./tool'", "member 1 has opened the old 'tool'")
+
+
+def test_long_lines_of_members_stay_whole(ann):
+    script = "for n in $(seq 20); do printf %0200000d 0 | tr 0 $ZG_NODE_RANK; echo; done"
+    ann.ok(f"{RUN} --on-each sh -c '{script}' | sort | uniq | wc -c", "400002\n")
+
+
+def test_any_member_may_have_a_declared_output(ann):
+    ann.ok(f"{RUN} --output big zg on 1 'seq 1000000 > big; touch other'")
+    ann.ok("seq 1000000 | cmp - big && ls", "big\n")
+    ann.fails(f"{RUN} --output missing true", "no output matches 'missing'")
+
+
+def test_with_on_each_all_must_succeed(ann):
+    ended = run(ann, "[ $ZG_NODE_RANK = 1 ] && exit 3; sleep 600", "--on-each")
+    assert ended.code == 3 and "member 1 on worker2 has failed" in ended.error, ended
+
+
+def test_only_member_0_gets_piped_input(ann):
+    ann.ok(f"seq 3 | {RUN} wc -l", "3\n")
+    ann.fails(f"seq 3 | {RUN} --on-each wc -l", "add --stdin -")
+    ann.ok(f"seq 3 | {RUN} --on-each --stdin - wc -l", "3\n3\n")
+
+
+def test_an_array_of_gangs(ann):
+    line = (
+        "zg run --nodes 2 --array 1-40 --cpus 0.5 zg on 1 'echo $ZG_CHUNK.$ZG_NODE_RANK' | sort -n"
+    )
+    ann.ok(line, "".join(f"{number}.1\n" for number in range(1, 41)))
+
+
+def test_each_member_gets_its_own_checkpoint_back(ann):
+    script = """
+        cat $ZG_PREVIOUS_DIR/state && exit
+        trap 'sleep 0.$ZG_NODE_RANK; echo saved $ZG_NODE_RANK > $ZG_OUTPUT_DIR/state; exit' TERM
+        echo ready; sleep 600 & wait"""
+    job = submit(ann, script, "--on-each", ready=2)
+    ann.ok(f"zg job requeue {job} && zg wait {job}")
+    ann.ok(f"zg logs {job} | sort", "saved 0\nsaved 1\n")
+
+
+def test_a_cancel_ends_all_members(cluster, ann):
+    job = submit(ann, "zg on 1 'setsid sleep 617 & echo ready; wait'", "", ready=1)
+    cluster.workers[1].root.ok("pgrep -fx 'sleep 617'")
+    ann.run(f"zg cancel {job}; zg wait {job}")
+    cluster.workers[1].root.fails("pgrep -fx 'sleep 617'")
+
+
+@pytest.mark.parametrize("library", ["openmpi", "mpich"])
+def test_mpirun_needs_no_options(ann, library):
+    ann.write({"sum.c": SUM})
+    ann.ok(f"mpicc.{library} sum.c -o sum")
+    expected = "".join(f"rank {rank}, sum 6, member {rank // 2}\n" for rank in range(4))
+    ann.ok(f"{RUN} --cpus 2 mpirun.{library} ./sum | sort", expected)
+    ann.fails(f"{RUN} --on-each ./sum", "--on-each")
+
+
+def test_refusals_name_their_reasons(ann):
+    ann.fails("zg run --nodes 3 true", "needs 3 workers at once, but only 2")
+    ann.fails("zg run --nodes 0 true", "from 1 to 128")
+    ann.fails("zg run --on-each true", "--on-each needs --nodes")
+    ann.fails("zg on 1 true", "only inside a job with --nodes")
+    for option in ["--cache", "--redundancy 2", "--save-every 1m"]:
+        ann.fails(f"{RUN} {option} true", f"--nodes cannot be used with {option.split()[0]}")
+
+
+def test_the_loss_of_a_member_is_no_failure_of_the_program(start_cluster):
+    cluster = start_cluster(workers=1)
+    second = cluster.join(cluster.add_machine("worker2"), "--cpus 1")
+    ann = cluster.login("ann")
+    script = """
+        ls $ZG_PREVIOUS_DIR; touch $ZG_OUTPUT_DIR/half
+        zg on 1 'hostname; [ $ZG_ATTEMPT = 2 ] || { echo ready; sleep 600; }'"""
+    job = submit(ann, script, "", ready=1)
+
+    second.kill()
+    cluster.join(cluster.add_machine("worker3"), "--cpus 1")
+    ann.ok(f"zg wait {job} > /dev/null && zg logs {job}", "worker3\n")
+
+
+def test_members_without_sandboxes_use_addresses(start_cluster):
+    cluster = start_cluster(**KINDS["no_namespaces"])
+    ann = cluster.login("ann")
+    ended = run(ann, "for host in $ZG_HOSTS; do zg on $host touch on-$host; done")
+    assert ended.code == 0, ended
+    ann.ok("ls on-*", "".join(f"on-{worker.address}\n" for worker in cluster.workers))
+    for library in ["openmpi", "mpich"]:
+        ann.fails(f"{RUN} mpirun.{library} true", "Use --cwd")
+    check_old_copies(ann)
+
+
+@pytest.fixture(scope="module")
+def scientist(cluster):
+    """A user who has the examples, and their software in her home."""
+    ann = cluster.login("ann")
+    prefix = ann.home / "envs/nodes"
+    ann.install("micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", *PACKAGES.split())
+    ann.activate(prefix)
+    ann.variables["CONDA_PREFIX"] = str(prefix)
+    # The first job sends 3 GiB.
+    ann.timeout = 1200
+
+    shutil.copytree(REPOSITORY / "examples/nodes", ann.folder, dirs_exist_ok=True)
+    ann.give(ann.folder)
+    return ann
+
+
+@pytest.mark.tools
+@pytest.mark.parametrize("name", ["mpi", "torchrun", "dask", "ray", "spark"])
+def test_an_example_has_the_result_of_one_machine(scientist, name):
+    line = (scientist.folder / f"{name}.sh").read_text().splitlines()[1].removeprefix("# ")
+    for nodes in [1, 2]:
+        printed = scientist.ok(line.replace("--nodes 2", f"--nodes {nodes}"))
+        assert printed.endswith(f"sum of squares: 332833500\nmachines: {nodes}\n"), printed

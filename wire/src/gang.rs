@@ -1,0 +1,177 @@
+//! A gang: the members that run one attempt of a chunk on several workers.
+//!
+//! Its records follow the chunk items of `lease_request` and `lease_reply`. See
+//! `doc/decisions/0036-gangs.md`.
+
+use crate::limit::NAME_SIZE_MAX;
+use crate::result::ChunkResult;
+use crate::{Hash, JobId};
+
+/// The directory with the files of a member's agent, in that of its slot.
+pub const AGENT_DIRECTORY: &str = "members";
+
+/// Maximum number of members of a chunk.
+pub const MEMBERS_MAX: u32 = 128;
+
+/// Maximum number of members in all gangs of one worker, so that a `lease_reply` fits into a frame.
+pub const PEERS_MAX: u64 = 1_024;
+
+/// How the other members reach a member.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct MemberAddress {
+    /// The name of its worker.
+    #[bilrost(1)]
+    pub name: String,
+    /// The host name of its machine.
+    #[bilrost(2)]
+    pub host_name: String,
+    #[bilrost(3)]
+    pub ip: String,
+    /// The port of `zg on`.
+    #[bilrost(4)]
+    pub port: u16,
+    /// A port for the program.
+    #[bilrost(5)]
+    pub free_port: u16,
+    /// The CPUs that it holds, rounded up.
+    #[bilrost(6)]
+    pub cpus: u32,
+    #[bilrost(7)]
+    pub has_sandbox: bool,
+    /// Random bytes, which go into the gang's secret.
+    #[bilrost(8)]
+    pub nonce: Hash,
+}
+
+impl MemberAddress {
+    pub fn is_valid(&self) -> bool {
+        self.name.len().max(self.host_name.len()) <= NAME_SIZE_MAX
+            && self.ip.parse::<std::net::IpAddr>().is_ok()
+    }
+}
+
+/// How far a started gang has got. It leaves `Running` once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Enumeration)]
+pub enum GangPhase {
+    Running = 0,
+    /// A member has failed, was stopped, or is gone. The others get their grace period.
+    Stopping = 1,
+    /// The program of member 0 has succeeded. The processes of the others are killed.
+    Finished = 2,
+}
+
+/// What a worker reports about one of its members.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct MemberReport {
+    #[bilrost(1)]
+    pub job: JobId,
+    #[bilrost(2)]
+    pub chunk: u32,
+    #[bilrost(3)]
+    pub attempt: u32,
+    /// Set while it asks to join the gang.
+    #[bilrost(4)]
+    pub address: Option<MemberAddress>,
+    /// The phase that follows from its own run.
+    #[bilrost(5)]
+    pub phase: GangPhase,
+}
+
+/// The end of a `lease_request`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct MemberReports {
+    #[bilrost(1)]
+    pub all: Vec<MemberReport>,
+}
+
+/// A started gang, as one member gets it. It never changes.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct GangStart {
+    /// The position of that member in `members`.
+    #[bilrost(1)]
+    pub rank: u32,
+    #[bilrost(2)]
+    pub members: Vec<MemberAddress>,
+    /// The key of the connections between the members.
+    #[bilrost(3)]
+    pub secret: Hash,
+}
+
+/// How a member has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct MemberEnd {
+    /// `None` if it was lost, or its worker has returned it.
+    #[bilrost(1)]
+    pub result: Option<ChunkResult>,
+}
+
+/// What the log has recorded about a started gang.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct GangState {
+    #[bilrost(1)]
+    pub job: JobId,
+    #[bilrost(2)]
+    pub chunk: u32,
+    #[bilrost(3)]
+    pub attempt: u32,
+    #[bilrost(4)]
+    pub start: GangStart,
+    #[bilrost(5)]
+    pub phase: GangPhase,
+    /// For member 0, once all others have ended: their ends, from rank 1 on.
+    #[bilrost(6)]
+    pub ends: Vec<MemberEnd>,
+}
+
+/// The end of a `lease_reply`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct GangStates {
+    #[bilrost(1)]
+    pub all: Vec<GangState>,
+}
+
+/// The directory of a result with those files of a member whose names a lower rank has taken.
+pub fn rank_directory(rank: u32) -> String {
+    format!("zg-rank-{rank}")
+}
+
+/// Writes one count for each member as Slurm does: `2(x3),1`.
+pub fn counts_text(counts: &[u32]) -> String {
+    let mut parts = Vec::new();
+    for same in counts.chunk_by(|a, b| a == b) {
+        parts.push(match same {
+            [only] => only.to_string(),
+            _ => format!("{}(x{})", same[0], same.len()),
+        });
+    }
+    parts.join(",")
+}
+
+/// The reverse of `counts_text`. `None` if the text has another form.
+pub fn parse_counts(text: &str) -> Option<Vec<u32>> {
+    let mut counts = Vec::new();
+    for part in text.split(',') {
+        let (count, times) = match part.split_once("(x") {
+            Some((count, times)) => (count, times.strip_suffix(')')?.parse::<u8>().ok()?),
+            None => (part, 1),
+        };
+        counts.extend(std::iter::repeat_n(
+            count.parse::<u32>().ok()?,
+            times.into(),
+        ));
+    }
+    Some(counts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_have_the_form_of_slurm() {
+        assert_eq!(counts_text(&[2, 2, 2, 1, 2]), "2(x3),1,2");
+        assert_eq!(parse_counts("2(x3),1,2"), Some(vec![2, 2, 2, 1, 2]));
+        assert_eq!(parse_counts("2(x3"), None);
+        assert_eq!(parse_counts(""), None);
+    }
+}
