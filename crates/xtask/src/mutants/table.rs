@@ -460,4 +460,24 @@ pub(super) const MUTANTS: &[Mutant] = &[
             replacement: "CODE && !BUG",
         }],
     },
+    Mutant {
+        bug: "half of a gang is never taken back",
+        scenario: "gangs::after_a_take_over_a_started_gang_goes_on_and_half_of_one_is_placed_again",
+        symptom: "Some(Finished)",
+        edits: &[Edit {
+            folder: BALANCER,
+            code: "!view.has_started_gang(chunk)",
+            replacement: "!BUG && CODE",
+        }],
+    },
+    Mutant {
+        bug: "the result of member 0 counts although another member was lost",
+        scenario: "gangs::a_program_that_fails_for_a_lost_member_is_not_blamed",
+        symptom: "Some(Failed)",
+        edits: &[Edit {
+            folder: MASTER,
+            code: "gang.has_verdict()",
+            replacement: "(BUG || CODE)",
+        }],
+    },
 ];
