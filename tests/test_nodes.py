@@ -12,12 +12,15 @@ RUN = "zg run --nodes 2 --get ."
 SUM = r"""#include <mpi.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <unistd.h>
 int main() {
   int rank, sum;
   MPI_Init(0, 0);
   MPI_Comm_rank(MPI_COMM_WORLD, &rank);
   MPI_Allreduce(&rank, &sum, 1, MPI_INT, MPI_SUM, MPI_COMM_WORLD);
   printf("rank %d, sum %d, member %s\n", rank, sum, getenv("ZG_NODE_RANK"));
+  // Over TCP, Debian's MPICH often hangs if it ends right after a message.
+  usleep(500000);
   return MPI_Finalize();
 }
 """

@@ -65,6 +65,7 @@ hello() {
   "mpicc.${1-openmpi}" -o hello -x c - <<'.'
 #include <mpi.h>
 #include <stdio.h>
+#include <unistd.h>
 int main() {
   int rank, size, sum;
   MPI_Init(0, 0);
@@ -72,6 +73,8 @@ int main() {
   MPI_Comm_size(MPI_COMM_WORLD, &size);
   MPI_Allreduce(&rank, &sum, 1, MPI_INT, MPI_SUM, MPI_COMM_WORLD);
   printf("rank %d of %d, sum %d\n", rank, size, sum);
+  // Over TCP, Debian's MPICH often hangs if it ends right after a message.
+  usleep(500000);
   return MPI_Finalize();
 }
 .
