@@ -235,8 +235,7 @@ fn a_worker_with_an_end_gets_no_chunk_that_would_pass_it_and_returns_the_others(
 fn heartbeats_without_news_cause_no_search() {
     let mut cluster = cluster_of(30, 2);
     cluster.submit(array(100, 1.0, 30.0));
-    // That a run without a time limit has reached this age is news, once.
-    cluster.run(wire::credit::OPEN_ENDED_AGE_MIN + 2 * SECOND);
+    cluster.run(2 * SECOND);
     let steps = cluster.load_balancer().core.steps();
     cluster.run(10 * SECOND);
     assert_eq!(cluster.load_balancer().core.steps(), steps);

@@ -488,7 +488,7 @@ impl WorkerView {
     }
 
     /// The worker has processed all commands up to `seen`, and then had this credit. Ignores
-    /// outdated reports, and numbers that were never used. Returns false if nothing has changed.
+    /// outdated reports, and numbers that were never used. Returns false if there is no news.
     pub fn acknowledge(&mut self, seen: u64, report: NumberedCredit) -> bool {
         let is_outdated = seen < self.acked || report.number < self.credit_number;
         let is_new = report.number > self.credit_number || self.credit.is_none();
@@ -500,13 +500,17 @@ impl WorkerView {
             return false;
         }
 
+        let credits = self.credit.as_ref().zip(report.credit.as_ref());
+        let is_news =
+            self.acked < seen || !credits.is_some_and(|(old, new)| has_only_aged(old, new));
+
         self.unanswered = self.unanswered.split_off(&(seen + 1));
         self.acked = seen;
         if is_new {
             self.credit = report.credit;
             self.credit_number = report.number;
         }
-        true
+        is_news
     }
 
     /// Clears everything that belongs to one epoch: sequence numbers, credit, retracts and
@@ -530,4 +534,19 @@ impl WorkerView {
         self.resend_at = None;
         self.resend_wait = resend_wait;
     }
+}
+
+/// True if the new credit differs only in more `open_ended` runs. These make no room, and the
+/// reservations that depend on them are renewed at intervals anyway.
+fn has_only_aged(old: &Credit, new: &Credit) -> bool {
+    let mut pairs = old.jobs.iter().zip(&new.jobs);
+    if !pairs.any(|(old, new)| old.open_ended.len() < new.open_ended.len()) {
+        return false;
+    }
+
+    let mut aged = old.clone();
+    for (job, new) in aged.jobs.iter_mut().zip(&new.jobs) {
+        job.open_ended.clone_from(&new.open_ended);
+    }
+    aged == *new
 }
