@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::{env, fs, io};
 
 use rustix::fs::Mode;
-use rustix::process::{Resource, getrlimit, umask};
+use rustix::process::{Pid, Resource, getrlimit, umask};
 use wire::bytes_text;
 
 use crate::message::{Message, RemoteCommand, Variables};
@@ -23,7 +23,7 @@ pub struct OwnMember {
     variables: Variables,
     directory: PathBuf,
     /// The process that sends the signals of the worker.
-    pub(crate) slot: i32,
+    pub(crate) slot: Pid,
 }
 
 impl OwnMember {
@@ -55,7 +55,9 @@ impl OwnMember {
             roster: serde_json::from_slice(&roster.unwrap_or_default())?,
             variables,
             directory: fs::read_link(agent.join("cwd"))?,
-            slot: parent.and_then(|pid| pid.trim().parse().ok()).unwrap_or(1),
+            slot: parent
+                .and_then(|pid| Pid::from_raw(pid.trim().parse().ok()?))
+                .unwrap_or(Pid::INIT),
         })
     }
 
@@ -91,7 +93,7 @@ impl OwnMember {
         let directory = current.strip_prefix(&self.directory).unwrap_or(&current);
 
         Ok(RemoteCommand {
-            words: words.into_iter().map(OsString::into_vec).collect(),
+            words: Some(words.into_iter().map(OsString::into_vec).collect()),
             directory: directory.as_os_str().as_encoded_bytes().to_vec(),
             set,
             unset: unset.into_keys().collect(),

@@ -14,9 +14,9 @@ pub(crate) const PIECE_SIZE_MAX: usize = 60 * 1024;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub(crate) struct RemoteCommand {
-    /// The program and its arguments; empty = the command of the job, with the member's own input.
-    #[bilrost(tag(1), encoding(plainbytes))]
-    pub words: Vec<Vec<u8>>,
+    /// The program and its arguments; `None` = the command of the job, with the member's own input.
+    #[bilrost(tag(1), encoding(packed<plainbytes>))]
+    pub words: Option<Vec<Vec<u8>>>,
     /// Absolute, or relative to the member's working directory.
     #[bilrost(tag(2), encoding(plainbytes))]
     pub directory: Vec<u8>,

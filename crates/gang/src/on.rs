@@ -93,7 +93,7 @@ impl OnCommand {
         thread::spawn(move || {
             loop {
                 let received = signal::next();
-                if received.sender != member.slot {
+                if received.sender != Some(member.slot) {
                     // The main thread reports a lost connection.
                     let _ = sender.send(&Message::Signal(received.number));
                 }

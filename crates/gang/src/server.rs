@@ -133,7 +133,7 @@ impl Server {
 
     /// The commands of `--on-each` need none, because nothing runs before or after them.
     fn exchange_changes(&self, remote: &RemoteCommand) -> io::Result<()> {
-        let exchange = self.exchange.as_ref().filter(|_| !remote.words.is_empty());
+        let exchange = self.exchange.as_ref().filter(|_| remote.words.is_some());
         exchange.map_or(Ok(()), |exchange| exchange.with(remote.caller as usize))
     }
 
@@ -141,7 +141,8 @@ impl Server {
         self.exchange_changes(remote)?;
 
         let mut command = self.job_command();
-        if let Some((program, arguments)) = remote.words.split_first() {
+        if let Some(words) = &remote.words {
+            let (program, arguments) = words.split_first().ok_or(io::ErrorKind::InvalidData)?;
             command = Command::new(OsStr::from_bytes(program));
             command.args(arguments.iter().map(|word| OsStr::from_bytes(word)));
             command.env_remove(ROSTER_VARIABLE).stdin(Stdio::piped());
@@ -186,7 +187,7 @@ impl Server {
         mut receiver: Receiver,
     ) {
         let pid = started.child.id() as i32;
-        let is_of_job = remote.words.is_empty();
+        let is_of_job = remote.words.is_none();
         if is_of_job {
             self.job_pid.store(pid, Ordering::SeqCst);
         }

@@ -8,6 +8,7 @@ use std::mem::MaybeUninit;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus};
 
+use rustix::process::Pid;
 use wire::SignalTarget;
 
 use crate::Roster;
@@ -41,8 +42,8 @@ pub fn signal_for_member(roster: &Roster, number: u8, target: SignalTarget) -> (
 
 pub(crate) struct Received {
     pub number: i32,
-    /// A process id; 0 = the kernel, or a process outside the sandbox.
-    pub sender: i32,
+    /// `None` for the kernel, or a process outside the sandbox.
+    pub sender: Option<Pid>,
 }
 
 fn blocked_set() -> libc::sigset_t {
@@ -85,7 +86,7 @@ pub(crate) fn next() -> Received {
         let received = unsafe {
             Received {
                 number: libc::sigwaitinfo(&blocked_set(), info.as_mut_ptr()),
-                sender: info.assume_init().si_pid(),
+                sender: Pid::from_raw(info.assume_init().si_pid().max(0)),
             }
         };
         if 0 < received.number {

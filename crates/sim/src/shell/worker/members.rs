@@ -35,7 +35,8 @@ impl WorkerShell {
         context: &mut TurnContext<'_>,
     ) -> Option<RunEnd> {
         let entry = &context.journal.runs[self.programs.get(&run)?.number.0];
-        let (Some(member), RunEnd::Code(_)) = (entry.member, end) else {
+        let ends_by_itself = matches!(end, RunEnd::Code(_));
+        let Some(member) = entry.member.filter(|_| ends_by_itself) else {
             return Some(end);
         };
         if 0 < member.rank {
