@@ -161,7 +161,7 @@ fn jobs_choose_workers_by_label_name_and_pool() {
 
     let mut sbatch = Command::new(dev.folder().join("bin/sbatch"));
     let options =
-        "--parsable -C north -w worker[1-2] --gres fpga --exclusive -o /dev/null --wrap true";
+        "--parsable -C north -N 1 -w worker[1-2] --gres fpga --exclusive -o /dev/null --wrap true";
     let job = run(sbatch
         .args(words(options))
         .env("ZG_CLUSTER", &dev.cluster)

@@ -276,7 +276,8 @@ fn unsupported_requests_are_refused_by_name() {
     dev.write("plain.txt", "echo hi\n");
     for (line, words) in [
         ("sbatch --gres gpu:a:b:1 job.sh", "--gres"),
-        ("sbatch -N 2 job.sh", "--nodes 2"),
+        ("sbatch -N 2 job.sh", "needs 2 workers at once, but only 1"),
+        ("sbatch -N 129 job.sh", "--nodes 129"),
         ("sbatch --time soon job.sh", "'soon'"),
         ("sbatch plain.txt", "plain.txt is not a batch script"),
         ("sacct -o JobID,Mood", "\"Mood\""),
