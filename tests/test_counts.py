@@ -200,5 +200,6 @@ def test_an_idle_worker_sends_only_heartbeats(cluster):
     with cluster.workers[0].link.measure() as traffic:
         time.sleep(5)
 
-    # Each of its two connections to storage has a ping and its answer every 15 s.
-    assert traffic.pings <= 4 * (1 + traffic.seconds // 15)
+    # It has two connections to storage for files, and one for streams. Each has a ping and its
+    # answer every 15 s.
+    assert traffic.pings <= 6 * (1 + traffic.seconds // 15)
