@@ -703,14 +703,6 @@ impl TreeWriter {
         (self.files.len() - 1) as u32
     }
 
-    /// Sets the hash and length of a stored file, in case they were not known when it was added.
-    pub fn set_stored(&mut self, stored: u32, hash: Hash, length: u64) {
-        self.files[stored as usize] = TreeFile {
-            hash,
-            length: U64::new(length),
-        };
-    }
-
     /// Sets the hash of a file, and where its bytes are: stored file and offset, or `None` if it is
     /// empty.
     pub fn set_content(&mut self, entry: usize, hash: Hash, place: Option<(u32, u64)>) {

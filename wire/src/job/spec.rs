@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ChunkValues, JobCache, JobTable, Project, TemplateNames};
+use super::{ChunkValues, JobCache, JobTable, Project};
 use crate::resources::NamedAmounts;
 use crate::stream::ClientStdin;
 use crate::{
@@ -125,14 +125,6 @@ impl JobSpec {
         self.limits.time_limit_ms = time_limit_ms;
         self.limits.memory = memory;
         self.start.is_urgent = is_urgent;
-    }
-
-    /// The names that are replaced in the arguments.
-    pub fn template_names(&self) -> TemplateNames<'_> {
-        TemplateNames {
-            columns: self.table.columns(),
-            replace: self.command.replace.as_deref(),
-        }
     }
 
     /// The position in `inputs.files` of the input with this path.
