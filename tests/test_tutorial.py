@@ -3,6 +3,8 @@
 import csv
 import shutil
 
+import pytest
+
 from lab import REPOSITORY, Host, Person, SshSite, make_venv, tutorial
 
 
@@ -14,6 +16,7 @@ def test_the_tutorial_as_written(programs):
         tutorial.follow(reader)
 
 
+@pytest.mark.slow
 def test_its_commands_stay_the_same_from_a_laptop_that_reaches_only_ssh(programs):
     with SshSite(programs, hosts=2, only_ssh=True) as site:
         ann = site.ann

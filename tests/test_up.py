@@ -83,6 +83,7 @@ def test_five_machines_take_one_command_and_survive_the_first(start_site, option
     ann.fails("zg run -- true", "zg up")
 
 
+@pytest.mark.slow
 def test_a_second_run_adds_machines_and_mends_what_is_lost(start_site):
     site = start_site(4)
     ann = site.ann
@@ -132,6 +133,7 @@ def test_a_second_run_adds_machines_and_mends_what_is_lost(start_site):
     site.hosts["h2"].owner.ok("ls /var/tmp", "")
 
 
+@pytest.mark.slow
 def test_it_never_founds_a_second_cluster(start_site):
     site = start_site(3)
     ann = site.ann
@@ -155,6 +157,7 @@ def test_it_never_founds_a_second_cluster(start_site):
     assert all(not processes for _, processes in site.traces().values())
 
 
+@pytest.mark.slow
 def test_another_name_or_a_shared_home_hides_no_cluster(start_site):
     site = start_site(3, shares_home=True)
     ann = site.ann
@@ -197,6 +200,7 @@ def test_a_purge_deletes_all_that_is_ours_and_nothing_else(start_site):
     assert site.traces() == before
 
 
+@pytest.mark.slow
 def test_a_server_that_forwards_nothing_is_not_called_lost(start_site):
     site = start_site(1, only_ssh=True)
     site.ann.ok("zg up h1 --dir '~/data' && zg down")
@@ -206,6 +210,7 @@ def test_a_server_that_forwards_nothing_is_not_called_lost(start_site):
     assert up.code == 1 and "forwarding" in up.error and "purge" not in up.error, up
 
 
+@pytest.mark.slow
 def test_a_machine_that_fails_is_named_and_the_others_go_on(start_site):
     site = start_site(4)
     ann = site.ann

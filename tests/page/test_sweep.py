@@ -71,6 +71,7 @@ def in_sight(person, selector):
     return person.browser.execute_script(IN_SIGHT, selector)
 
 
+@pytest.mark.slow
 def test_the_best_parameters_and_the_commonest_error_need_no_scrolling(site, person):
     site.ann.write({"train": TRAIN})
     site.ann.fails(f"zg submit --wait --name sweep {SWEEP} -- ./train {{lr}} {{depth}} {{seed}}")

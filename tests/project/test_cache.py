@@ -29,6 +29,7 @@ class Runs:
         assert text in said, said
 
 
+@pytest.mark.slow
 def test_a_thousand_files_and_one_more_run_one_chunk(ann):
     ann.write({f"data/{number}.csv": f"{number}\n" for number in range(1000)})
     ann.write({"double.sh": f'#!/bin/sh\nmkdir -p out; cat "$1" "$1" > "out/$2.txt"; {RANDOM}\n'})

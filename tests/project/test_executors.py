@@ -101,6 +101,7 @@ def test_one_line_is_changed(ann, name):
     ann.ok(command, local)
 
 
+@pytest.mark.slow
 def test_the_tests_of_cpython_pass(ann):
     # Some of them allow only 5 s for a first result, and each executor scans the venv.
     ann.activate(make_venv(ann.machine.folder / "small-venv"))
@@ -255,6 +256,7 @@ with Executor(1, python="python3", idle_timeout=0.5) as executor:
 """
 
 
+@pytest.mark.slow
 def test_an_executor_warns_while_it_cannot_ask_for_a_process(start_cluster):
     cluster = start_cluster(workers=1)
     ann = cluster.login("ann")
@@ -278,6 +280,7 @@ with Executor(python="python3") as executor:
 """
 
 
+@pytest.mark.slow
 def test_a_process_makes_room_for_another_account_after_a_minute(start_cluster):
     cluster = start_cluster(workers=1, cpus=1)
     ann, bob = cluster.login("ann"), cluster.login("bob")

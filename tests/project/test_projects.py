@@ -33,6 +33,7 @@ def pinned(name):
     )
 
 
+@pytest.mark.slow
 def test_a_venv_with_numpy_and_editable_packages(ann):
     ann.write(
         {

@@ -5,6 +5,8 @@ import os
 import pty
 import select
 
+import pytest
+
 from lab import make_venv, until
 
 COUNT = "import glob, sys\nprint(len(glob.glob(sys.argv[1].replace('@', '*'))))\n"
@@ -365,6 +367,7 @@ def test_a_failed_read_of_an_environment_never_ends_as_a_result(ann, cluster):
     assert "input_missing" in ann.ok("zg chunk list last --json")
 
 
+@pytest.mark.slow
 def test_many_environments_that_are_asked_for_are_read_in_one_attempt(ann):
     ann.ok(
         "python3 -m venv --without-pip e0; "

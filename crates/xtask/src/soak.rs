@@ -41,7 +41,7 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "slow",
-        summary: "tests that take more than a minute each",
+        summary: "long tests, and each comparison on all kinds of workers",
         run: slow,
     },
     Part {
@@ -159,11 +159,17 @@ fn fuzz(arguments: &[&str]) -> Result {
     execute(targets.args(arguments))
 }
 
-/// Runs all Rust tests of `soak` that no other part runs, so that none is lost.
+/// Runs all Rust tests of `soak` that no other part runs, so that none is lost, and then pytest.
+/// With arguments, it runs only the Rust tests.
 fn slow(arguments: &[&str]) -> Result {
     setup::for_clusters()?;
     let filterset = format!("{SOAK} - package(sim) - {DOCKER} - {SERVERS}");
-    execute(nextest(&filterset)?.args(arguments))
+    let of_rust = execute(nextest(&filterset)?.args(arguments));
+    if !arguments.is_empty() {
+        return of_rust;
+    }
+
+    of_rust.and(test::python_tests(&["-m", "slow"]))
 }
 
 fn docker(arguments: &[&str]) -> Result {

@@ -26,7 +26,7 @@ pub(crate) fn test() -> Result {
     let mut steps = Steps::default();
     if check_steps(&mut steps) && steps.run("setup for clusters", setup::for_clusters) {
         steps.run("tests of clusters", cluster_tests);
-        steps.run("pytest", python_tests);
+        steps.run("pytest", || python_tests(&[]));
     }
     steps.finish()
 }
@@ -63,9 +63,9 @@ fn cluster_tests() -> Result {
 }
 
 /// Each CPU runs one file at a time, because the tests of a file share a cluster.
-fn python_tests() -> Result {
+pub(crate) fn python_tests(arguments: &[&str]) -> Result {
     let mut tests = pytest(&setup::pytest()?)?;
-    tests.arg("--dist=loadfile");
+    tests.arg("--dist=loadfile").args(arguments);
     execute(tests.arg(format!("--numprocesses={}", cpu_count())))
 }
 
