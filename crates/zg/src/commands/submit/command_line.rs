@@ -18,9 +18,9 @@ use wire::job::{ChunkValues, replace as replace_all, shell_word};
 pub struct JobCommandLine {
     /// Command to run; it does on a worker what it does here
     ///
-    /// If the command names something in this folder, the folder is sent, and the program runs in a
-    /// private copy at the same path. Its venv or conda environment is sent too. Other programs
-    /// must be installed on the workers.
+    /// The program sees private copies of your project and your home, at their own paths. Your
+    /// project and your software are sent as it reads them; for other files you are asked. Programs
+    /// of the system must be installed on the workers.
     ///
     /// Arguments reach the program as typed, except for the {columns} of the job's table. $ZG_CHUNK
     /// is the number of the chunk. New and changed files are kept, and /tmp is private. For pipes
