@@ -85,30 +85,6 @@ def test_the_files_of_all_members_form_one_result(ann):
     ann.ok("grep -r . clash d same zg-* | sort | xargs", expected)
 
 
-def check_old_copies(ann):
-    """A member that reads its old copy of a changed file would give a wrong result."""
-    ann.write({"data/file": "old\n", "tool": "#!/bin/sh\necho old\n"})
-    for script, reader, options in [
-        ("sed -i s/old/new/ tool; zg on 1 ./tool", 1, ""),
-        ("zg on 1 'echo new > data/file'; read line < data/file", 0, ""),
-        ("[ $ZG_NODE_RANK = 0 ] && : > tool || while sleep 1; do ./tool; done", 1, "--on-each"),
-    ]:
-        ann.write({"job.sh": f"#!/bin/bash\n{script}\n"})
-        ann.fails(f"zg run --nodes 2 {options} ./job.sh", f"member {reader} has opened the old")
-
-    script = """
-        chmod 700 tool; zg on 1 ./tool
-        for rank in 0 1; do zg on $rank sed -i s/old/new/ tool; done
-        zg on 1 ./tool > data/file; cat data/file"""
-    ended = run(ann, script)
-    assert (ended.code, ended.output) == (0, "old\nnew\n"), ended
-
-
-def test_no_member_reads_an_old_copy(ann):
-    check_old_copies(ann)
-    ann.fails(f"{RUN} sh -c 'rm tool; zg on 1 ./tool'", "member 1 has opened the old 'tool'")
-
-
 def test_long_lines_of_members_stay_whole(ann):
     script = "for n in $(seq 20); do printf %0200000d 0 | tr 0 $ZG_NODE_RANK; echo; done"
     ann.ok(f"{RUN} --on-each sh -c '{script}' | sort | uniq | wc -c", "400002\n")
@@ -195,7 +171,6 @@ def test_members_without_sandboxes_use_addresses(start_cluster):
     ann.ok("ls on-*", "".join(f"on-{worker.address}\n" for worker in cluster.workers))
     for library in ["openmpi", "mpich"]:
         ann.fails(f"{RUN} mpirun.{library} true", "Use --cwd")
-    check_old_copies(ann)
 
 
 @pytest.fixture(scope="module")

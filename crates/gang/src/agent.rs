@@ -16,10 +16,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, process, thread};
 
-use crate::exchange::Exchange;
 use crate::on::EXIT_CODE_FAILED;
 use crate::server::{Server, exit_code_of};
-use crate::stale::StaleFiles;
+use crate::stale::Exchange;
 use crate::variables::{ROSTER_VARIABLE, own_directory};
 use crate::{Roster, channel, each, signal};
 
@@ -50,7 +49,8 @@ fn run(words: &[OsString]) -> io::Result<Infallible> {
     let Some((roster, directory)) = given.filter(|_| 2 <= words.len()) else {
         return Err(io::Error::other("only a worker can start a member"));
     };
-    let roster: Roster = serde_json::from_str(&roster)?;
+    let mut roster: Roster = serde_json::from_str(&roster)?;
+    let files = roster.files.take().filter(|_| 1 < roster.peers.len());
     let listener = take_port(&roster)?;
 
     if roster.rank == 0 {
@@ -62,10 +62,7 @@ fn run(words: &[OsString]) -> io::Result<Infallible> {
 
     roster.write_files(&directory)?;
     let new_file = directory.metadata()?;
-    let exchange = roster
-        .folder
-        .clone()
-        .map(|folder| Exchange::new(&roster, StaleFiles::new(folder, roster.rank, &new_file)));
+    let exchange = files.map(|files| Exchange::new(&roster, files, &new_file));
     let server = Server::new(roster, words.to_vec(), exchange);
 
     start_threads(&server, listener);
@@ -82,6 +79,7 @@ fn run(words: &[OsString]) -> io::Result<Infallible> {
 
 /// Runs the job as member 0.
 fn lead(server: &Arc<Server>) -> io::Result<ExitStatus> {
+    server.exchange.as_ref().map_or(Ok(()), Exchange::start)?;
     let shared = server.clone();
     thread::spawn(move || shared.exchange.as_ref().map(Exchange::repeat));
 
@@ -92,7 +90,7 @@ fn lead(server: &Arc<Server>) -> io::Result<ExitStatus> {
     };
 
     let exchange = server.exchange.as_ref().filter(|_| status.success());
-    let checked = exchange.map_or(Ok(()), |exchange| exchange.with_all(true));
+    let checked = exchange.map_or(Ok(()), Exchange::finish);
 
     // During a stop, the other members may be gone already.
     if IS_STOPPING.load(Ordering::SeqCst) {
@@ -191,6 +189,8 @@ fn start_threads(server: &Arc<Server>, listener: TcpListener) {
 
     let serving = server.clone();
     thread::spawn(move || serving.serve(&listener));
+    let watching = server.clone();
+    thread::spawn(move || watching.exchange.as_ref().map(Exchange::watch));
 
     let server = server.clone();
     let main = thread::current();

@@ -49,13 +49,6 @@ pub(crate) fn call(roster: &Roster, rank: usize) -> io::Result<(Sender, Receiver
     shake_hands(stream, &roster.secret, rank, true)
 }
 
-/// Sends a request that has one reply.
-pub(crate) fn ask(roster: &Roster, rank: usize, request: &Message) -> io::Result<Message> {
-    let (sender, mut receiver) = call(roster, rank)?;
-    sender.send(request)?;
-    receiver.receive()
-}
-
 /// Makes the handshake as the member that is called.
 pub(crate) fn answer(stream: TcpStream, roster: &Roster) -> io::Result<(Sender, Receiver)> {
     shake_hands(stream, &roster.secret, roster.rank, false)

@@ -6,7 +6,6 @@
 pub mod agent;
 mod channel;
 mod each;
-mod exchange;
 mod input;
 mod lines;
 mod member;
@@ -21,7 +20,6 @@ mod stale;
 mod variables;
 
 pub use member::OwnMember;
-pub use roster::{Peer, Roster};
+pub use roster::{MemberFiles, Peer, Roster};
 pub use signal::signal_for_member;
-pub use stale::FolderPaths;
 pub use variables::{ROSTER_VARIABLE, is_launcher_variable};

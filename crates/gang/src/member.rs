@@ -63,7 +63,9 @@ impl OwnMember {
 
     /// Asks a member for the variables with which it has started.
     pub fn variables_of(&self, rank: usize) -> io::Result<BTreeMap<String, String>> {
-        let reply = channel::ask(&self.roster, rank, &Message::Describe)?;
+        let (sender, mut receiver) = channel::call(&self.roster, rank)?;
+        sender.send(&Message::Describe)?;
+        let reply = receiver.receive()?;
         let Message::Variables(variables) = reply else {
             return Err(io::ErrorKind::InvalidData.into());
         };

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use wire::choice_record;
-
-use crate::stale::ChangedFiles;
+use wire::{Instant, choice_record};
 
 /// Environment variables, by name.
 pub(crate) type Variables = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -40,13 +38,75 @@ pub(crate) struct RemoteCommand {
     pub caller: u32,
 }
 
+/// A member has created, changed or removed a file or a directory.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub(crate) struct Change {
+    /// See `stale.rs`.
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub name: Vec<u8>,
+    #[bilrost(2)]
+    pub rank: u32,
+    #[bilrost(3)]
+    pub state: EntryState,
+}
+
+/// All that a member has done to an entry so far. The times are those of the gang's clock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub(crate) struct EntryState {
+    /// Its first change was not earlier.
+    #[bilrost(1)]
+    pub changed_at: Instant,
+    /// The same without removals.
+    #[bilrost(2)]
+    pub written_at: Option<Instant>,
+    /// It is gone, and was not there later.
+    #[bilrost(3)]
+    pub removed_at: Option<Instant>,
+    /// True if the member has read it after a listing that had it.
+    #[bilrost(4)]
+    pub is_gathered: bool,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub(crate) struct Changes {
-    #[bilrost(tag(1), encoding(map<plainbytes, varint>))]
-    pub files: ChangedFiles,
-    /// True once the job's command has succeeded.
+    #[bilrost(1)]
+    pub sender: u32,
+    /// By the gang's clock.
     #[bilrost(2)]
-    pub is_last: bool,
+    pub sent_at: Instant,
+    /// The position of `changes` in the sender's log.
+    #[bilrost(3)]
+    pub first: u64,
+    #[bilrost(4)]
+    pub changes: Vec<Change>,
+    /// Number of the receiver's changes that the sender has.
+    #[bilrost(5)]
+    pub received: u64,
+    /// Only in a request.
+    #[bilrost(6)]
+    pub judgement: Judgement,
+    /// Only in a reply.
+    #[bilrost(7)]
+    pub complaint: Option<Complaint>,
+}
+
+/// The worst that a member has missed.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub(crate) struct Complaint {
+    #[bilrost(1)]
+    pub text: String,
+    /// False for a warning.
+    #[bilrost(2)]
+    pub is_failure: bool,
+}
+
+/// Whether the receiver compares the changes with what it has read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Enumeration)]
+pub(crate) enum Judgement {
+    None = 0,
+    Interim = 1,
+    /// The job's command has succeeded.
+    Last = 2,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]

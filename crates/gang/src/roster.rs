@@ -11,8 +11,6 @@ use serde::{Deserialize, Serialize};
 use wire::gang::{GangStart, MemberAddress};
 use wire::job::JobSpec;
 
-use crate::FolderPaths;
-
 /// A gang, as one of its members sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Roster {
@@ -25,8 +23,21 @@ pub struct Roster {
     pub(crate) is_of_slurm: bool,
     /// False if the working directory has another path on each member.
     pub(crate) has_same_paths: bool,
-    /// Set only for an agent, and only if the job has files.
-    pub(crate) folder: Option<FolderPaths>,
+    /// Set only for an agent, and not for a job of Slurm, whose files are shared.
+    pub(crate) files: Option<MemberFiles>,
+}
+
+/// Where an agent finds the files of its member.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MemberFiles {
+    /// The directory `zg` as programs see it.
+    pub current: Vec<u8>,
+    /// The same with at least what they have written. It can be walked without fetching anything.
+    pub written: Vec<u8>,
+    /// The project's folder, relative to both.
+    pub folder: Vec<u8>,
+    /// The directories to watch from the start, by the names that `stale.rs` describes.
+    pub listed: Vec<String>,
 }
 
 /// One member.
@@ -77,7 +88,7 @@ impl Roster {
         Self {
             rank: gang.rank as usize,
             peers,
-            folder: None,
+            files: None,
             secret: gang.secret.0,
             head_port: members[0].free_port,
             is_on_each: spec.command.is_on_each,

@@ -20,9 +20,9 @@ use rustix::fs::Mode;
 use rustix::process::{Resource, getrlimit, setrlimit, umask};
 
 use crate::channel::{self, Receiver, Sender};
-use crate::exchange::Exchange;
 use crate::lines::{forward, forward_lines, write_lines};
 use crate::message::{Message, RemoteCommand};
+use crate::stale::Exchange;
 use crate::variables::ROSTER_VARIABLE;
 use crate::{Roster, input, signal};
 
@@ -40,7 +40,7 @@ pub(crate) struct Server {
     pub job_pid: AtomicI32,
     /// Number of commands whose callers are still connected.
     pub sessions: AtomicUsize,
-    /// `None` if the job has no files.
+    /// `None` for a job of Slurm, or with only one member.
     pub exchange: Option<Exchange>,
 }
 

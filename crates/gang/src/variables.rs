@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use wire::gang::parse_counts;
 
 use crate::mpi::Library;
-use crate::{FolderPaths, Roster};
+use crate::{MemberFiles, Roster};
 
 /// The variable in which the agent gets its `Roster`, as JSON.
 pub const ROSTER_VARIABLE: &str = "ZG_ROSTER";
@@ -163,9 +163,9 @@ impl Roster {
     }
 
     /// The value of `ROSTER_VARIABLE`.
-    pub fn to_json(&self, folder: Option<FolderPaths>) -> String {
+    pub fn to_json(&self, files: Option<MemberFiles>) -> String {
         let roster = Self {
-            folder,
+            files,
             ..self.clone()
         };
         serde_json::to_string(&roster).expect("it has only texts and numbers")

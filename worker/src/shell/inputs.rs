@@ -29,6 +29,7 @@ pub(super) mod stage;
 mod unconfined;
 mod view;
 pub(super) mod volumes;
+mod watched;
 mod written;
 
 use std::collections::BTreeMap;

@@ -130,6 +130,10 @@ impl StagedJob {
         self.view.as_ref()?.copied.as_ref()
     }
 
+    pub(crate) fn watched_directories(&self) -> &[String] {
+        self.view.as_ref().map_or(&[], |view| &view.watched)
+    }
+
     /// Returns the row of a chunk, unless that has to be fetched.
     pub(crate) fn row(&self, table: &JobTable, number: u64) -> Option<TableRow> {
         let read =

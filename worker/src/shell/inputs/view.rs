@@ -17,6 +17,7 @@ use super::copied_view::{CopiedView, input_path};
 use super::fetch_ahead::range_of;
 use super::layout::{part_of, stored_input};
 use super::stage::{InputFile, Stager, StagingContext};
+use super::watched::watched_directories;
 use crate::core::{Disturbance, JobDetails};
 use crate::mount::{
     AWAITED_SIZE_MAX, FetchedNews, InputKind, InputTree, LayerRole, MountedView, PATIENCE_MIN,
@@ -42,6 +43,8 @@ pub(super) struct StagedView {
     /// `None` if it is copied.
     pub(super) mounted: Option<Arc<MountedView>>,
     pub(super) copied: Option<CopiedView>,
+    /// See `watched_directories`. Empty unless the job has members.
+    pub(super) watched: Vec<String>,
 }
 
 /// Asks for one job, on any thread.
@@ -100,7 +103,10 @@ impl Stager {
         for layer in &layers {
             view.push(layer.tree().clone());
         }
+        let members = job.spec.requirements.members;
+        let watched = members.map(|_| watched_directories(&view, spec));
         let staged = StagedView {
+            watched: watched.unwrap_or_default(),
             spec: spec.clone(),
             layers,
             view,

@@ -68,7 +68,7 @@ impl BaseEnvironment {
         if start.program.is_empty() {
             start.program = start.arguments[0].clone();
         }
-        with_agent(with_transfer(start, run)?, run, directory, slot)
+        with_agent(with_transfer(start, run)?, run, slot)
     }
 
     /// See `StartProgram::hosts`.
@@ -348,7 +348,6 @@ fn with_transfer(mut start: StartProgram, run: &ChunkRun) -> Result<StartProgram
 fn with_agent(
     mut start: StartProgram,
     run: &ChunkRun,
-    directory: &Directory,
     slot: &SlotPlace<'_>,
 ) -> Result<StartProgram, ProgramError> {
     let Some(roster) = &run.roster else {
@@ -370,14 +369,13 @@ fn with_agent(
         });
     }
 
-    let zg = slot.isolation.zg_directory(slot.path);
-    let place = slot.isolation.folder_place(&run.job.spec.project);
-    let folder = run.has_inputs().then(|| gang::FolderPaths {
-        current: path_bytes(&zg.join(&place)),
-        original: path_bytes(&run.original_folder(&zg, directory)),
-        written: path_bytes(&written.join(&place)),
+    let files = (!run.job.spec.is_of_slurm()).then(|| gang::MemberFiles {
+        current: path_bytes(&slot.isolation.zg_directory(slot.path)),
+        written: path_bytes(&written),
+        folder: path_bytes(&slot.isolation.folder_place(&run.job.spec.project)),
+        listed: run.staged.watched_directories().to_vec(),
     });
-    let variable = format!("{}={}", gang::ROSTER_VARIABLE, roster.to_json(folder));
+    let variable = format!("{}={}", gang::ROSTER_VARIABLE, roster.to_json(files));
     start.variables.insert(0, c_string(variable)?);
 
     // The output of commands goes through member 0.
