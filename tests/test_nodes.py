@@ -124,6 +124,16 @@ def test_each_member_gets_its_own_checkpoint_back(ann):
     ann.ok(f"zg logs {job} | sort", "saved 0\nsaved 1\n")
 
 
+def test_a_member_that_has_not_saved_gets_its_older_checkpoint(ann):
+    script = """case $ZG_ATTEMPT.$ZG_NODE_RANK in
+        1.?|2.1) echo $ZG_NODE_RANK.$ZG_ATTEMPT > state;;
+        2.0) echo model > model;;
+        3.?) echo $(cat $ZG_PREVIOUS_DIR/*); exit;;
+        esac; exit 1"""
+    assert run(ann, script, "--on-each --retries 2 --retry-wait 0s").code == 0
+    ann.ok("zg logs last | sort", "model 0.1\nmodel 1.2\n")
+
+
 def test_a_cancel_ends_all_members(cluster, ann):
     job = submit(ann, "zg on 1 'setsid sleep 617 & echo ready; wait'", "", ready=1)
     cluster.workers[1].root.ok("pgrep -fx 'sleep 617'")

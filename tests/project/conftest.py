@@ -10,7 +10,13 @@ from lab import KINDS, Cluster
 from no_sandbox import PersonWithoutSandbox
 
 # These files run on all kinds. To save time, other tests run on `USUAL_KINDS`.
-ON_ALL_KINDS = ["test_call_files.py", "test_members.py", "test_projects.py", "test_workers.py"]
+ON_ALL_KINDS = [
+    "test_call_files.py",
+    "test_checkpoints.py",
+    "test_members.py",
+    "test_projects.py",
+    "test_workers.py",
+]
 USUAL_KINDS = ["root", "rootless"]
 # These tests also run on `COPYING_KINDS`, because their chunks have files of their own.
 ON_COPYING_KINDS = [

@@ -19,6 +19,9 @@ pub const SOFTWARE_LAYER_PATH: &[u8] = b".zg/view/software-";
 pub const OUTSIDE_RESULTS: &[u8] = b".zg/root";
 /// An empty result with this name, followed by an absolute path, stands for a deleted file.
 pub const DELETED_RESULTS: &[u8] = b".zg/deleted";
+/// An empty output with this name, followed by `/NAME`, stands for a file of an earlier attempt that
+/// this one has deleted. Only attempts that have not succeeded have such outputs.
+pub const DELETED_PREVIOUS: &[u8] = b".zg/deleted-previous";
 /// In place of a path, a worker that cannot mount asks for this: all that `zg submit` stores.
 pub const ALL_FILES: &[u8] = b"";
 /// Maximum number of a job's open questions. Further ones are asked again later.
@@ -220,7 +223,8 @@ pub fn is_view_path(path: &[u8]) -> bool {
 /// True for a result that is not in the working directory, or stands for a deleted file.
 pub fn is_outside_result(name: &[u8]) -> bool {
     let name = as_path(name);
-    name.starts_with(as_path(OUTSIDE_RESULTS)) || name.starts_with(as_path(DELETED_RESULTS))
+    let prefixes = [OUTSIDE_RESULTS, DELETED_RESULTS, DELETED_PREVIOUS];
+    prefixes.iter().any(|it| name.starts_with(as_path(it)))
 }
 
 /// True if a file has a name that files with passwords or keys usually have.

@@ -9,6 +9,7 @@
 
 mod area;
 mod copy;
+mod deleted;
 mod find;
 mod leftover;
 mod manifest;
@@ -135,6 +136,8 @@ pub(crate) struct PackFiles {
     pub(crate) machine_overlay: Option<OwnedFd>,
     /// The stamps of the copies, if the run has some.
     pub(crate) stamps: Option<File>,
+    /// The record of `deletions.rs`, if the run has one and another attempt may follow.
+    pub(crate) deletions: Option<File>,
     /// True if this process sees the files as the program did.
     pub(crate) is_in_sandbox: bool,
 }
@@ -157,7 +160,9 @@ pub(crate) fn start(
         for file in [&files.container, &files.inputs, &files.machine_overlay] {
             needed.extend(file.as_ref().map(AsRawFd::as_raw_fd));
         }
-        needed.extend(files.stamps.as_ref().map(AsRawFd::as_raw_fd));
+        for file in [&files.stamps, &files.deletions] {
+            needed.extend(file.as_ref().map(AsRawFd::as_raw_fd));
+        }
         child::confine(order.user.as_ref(), needed)?;
 
         copy::pack(order, &files, pack, SourceFiles::Consumed)

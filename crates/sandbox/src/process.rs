@@ -38,6 +38,7 @@ pub use connected::set_terminal_size;
 
 use crate::clock::now;
 use crate::copier::Copier;
+use crate::deletions::DeletionWatch;
 use crate::grace::{self, Grace};
 use crate::group::shown::ShownUsage;
 use crate::group::{CpuTime, Group, GroupExit, Memory, OomScore};
@@ -242,6 +243,8 @@ struct SlotProcess {
     streams: Streams,
     error_file: ErrorFile,
     placeholders: PlaceholderWatch,
+    /// Set while a run has files of earlier attempts.
+    deletions: Option<DeletionWatch>,
     all_cpus: CpuSet,
     /// A signal mask that blocks everything but SIGCHLD. It is in effect only while the loop waits,
     /// so that no child's exit is missed.
@@ -298,6 +301,7 @@ impl SlotProcess {
             streams: Streams::new()?,
             error_file: ErrorFile::default(),
             placeholders: PlaceholderWatch::default(),
+            deletions: None,
             all_cpus: sched_getaffinity(None)?,
             waiting_mask: all_signals_but(Some(libc::SIGCHLD)),
             incoming,
@@ -334,6 +338,9 @@ impl SlotProcess {
             let timeout = self.timeout(is_new, has_delayed, checks_memory);
             let [is_readable, is_signaled] = self.wait(true, timeout)?;
 
+            if let Some(deletions) = &mut self.deletions {
+                deletions.take_events();
+            }
             if is_signaled && self.terminations.take() {
                 self.report(&SlotReport::Signaled);
             }
@@ -407,19 +414,22 @@ impl SlotProcess {
             .find_map(|(applies, timeout)| applies.then_some(timeout))
     }
 
-    /// Waits until the link is readable, a child ends, output cannot be stored, the lease ends, or
-    /// the timeout expires. Returns whether the link is readable, and whether SIGTERM is pending.
+    /// Waits until the link is readable, a child ends, output cannot be stored, the lease ends, a
+    /// watched directory changes, or the timeout expires. Returns whether the link is readable, and
+    /// whether SIGTERM is pending.
     fn wait(&self, for_link: bool, timeout: Option<Duration>) -> io::Result<[bool; 2]> {
         let pollfd = |fd| libc::pollfd {
             fd,
             events: libc::POLLIN,
             revents: 0,
         };
+        let deletions = self.deletions.as_ref().and_then(DeletionWatch::descriptor);
         let mut files = [
             self.link.as_raw_fd(),
             self.terminations.as_raw_fd(),
             self.streams.alarm().as_raw_fd(),
             self.lease.timer(),
+            deletions.unwrap_or(-1),
         ]
         .map(pollfd);
         let count = if for_link {

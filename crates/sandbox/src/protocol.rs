@@ -188,6 +188,9 @@ pub struct StartProgram {
     /// Addresses and their names, which replace those of the machine in the sandbox's `/etc/hosts`.
     #[bilrost(39)]
     pub hosts: Vec<(String, String)>,
+    /// The directory below `/zg` whose new files are those of the working directory.
+    #[bilrost(tag(40), encoding(CText))]
+    pub work_place: CString,
 }
 
 /// The standard streams of a program that lead to the worker. It gets their other ends with the
@@ -475,6 +478,7 @@ mod tests {
             connected: Connected::Pipes,
             hosts: vec![("10.0.0.1".into(), "w1".into())],
             shown_memory: 1 << 30,
+            work_place: string(b"view/home/ann/p/src"),
             denied_devices: vec![string(b"/dev/nvidia1")],
             program: string(b"/bin/echo"),
             stdin_files: Some(string(b"/w/files")),

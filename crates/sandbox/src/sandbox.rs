@@ -58,13 +58,14 @@ use wire::job::as_path;
 
 use crate::copier::CopyFiles;
 use crate::credentials::{AsUser, CLUSTER_USER_HOME, CLUSTER_USER_NAME, Credentials};
+use crate::deletions::{DELETIONS, DeletionWatch};
 use crate::directory_state::{DirState, Snapshot, directory_state};
 use crate::group::shown::{CONTAINER_GROUPS, ShownGroups, ShownLimit, ShownUsage};
 use crate::input::InputDirectory;
 use crate::ipc::{QueueDirectory, has_ipc_objects};
 use crate::mount_point::{self, MountPoints};
 use crate::overlay::{Overlay, remove_overlay};
-use crate::pack::{PackFiles, PackOrder, WorkingDirectory};
+use crate::pack::{PackFiles, PackOrder, PackScope, WorkingDirectory};
 use crate::path::{PRIVATE, SLOT, descriptor_path, failed, is_directory, open_path};
 use crate::protocol::{ShownDirectory, SlotSettings, StartProgram};
 use crate::root::{cover, make_root, mount_in_memory, unshare};
@@ -278,6 +279,20 @@ impl Sandbox {
         Ok(layers)
     }
 
+    /// Returns `None` if the run gets no files of earlier attempts.
+    pub(crate) fn watch_deletions(
+        &self,
+        start: &StartProgram,
+    ) -> io::Result<Option<DeletionWatch>> {
+        let Some(previous) = &start.previous else {
+            return Ok(None);
+        };
+
+        let previous = self.on_host(as_path(previous.to_bytes()));
+        let work = as_path(start.work_place.to_bytes());
+        DeletionWatch::begin(&self.on_host(&self.slot), &previous, work).map(Some)
+    }
+
     /// Opens the files that the packer starts with.
     pub(crate) fn open_for_packer(&self, order: &PackOrder) -> io::Result<PackFiles> {
         let container = match order.directory {
@@ -295,8 +310,11 @@ impl Sandbox {
         let overlay = overlay.and_then(|path| open_path(as_path(path.to_bytes())).ok());
         let has_copies = order.has_copies && order.directory == WorkingDirectory::Slot;
         let stamps = has_copies.then(|| self.open_stamps()).transpose()?;
+        let is_passed_on = matches!(order.scope, PackScope::Save | PackScope::Remains);
+        let deletions = is_passed_on.then(|| self.on_host(&self.slot.join(DELETIONS)));
 
         Ok(PackFiles {
+            deletions: deletions.and_then(|path| fs::File::open(path).ok()),
             machine_overlay: overlay,
             stamps,
             slot,

@@ -23,6 +23,7 @@
 //! slot/<n>/passwd, group      the user database that the run sees
 //! slot/<n>/run                the run in the slot; see `left.rs`
 //! slot/<n>/stamps             shows which copies of inputs in work/ are unchanged
+//! slot/<n>/deletions          the files of earlier attempts that the run has deleted
 //! view/<n>/                   the overlay of a run in slot <n> that has no sandbox
 //! mount/                      the mount of a worker that is not root
 //! outbox/<run>.*              outputs that are not confirmed yet: the pack with the files, and long streams

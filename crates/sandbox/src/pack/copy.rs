@@ -18,10 +18,10 @@ use wire::result::OutputEntry;
 use wire::{EntryKind, Hash, bytes_text};
 
 use super::area::{Area, allow};
+use super::deleted::{add_deleted, add_deleted_previous};
 use super::find::{Finder, FoundOutput};
 use super::leftover::{Leftovers, PYTHON_CACHE};
 use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, shown};
-use super::view::add_deleted;
 use super::written::{WrittenAreas, existing, slot_area};
 use super::{PackFiles, PackOrder, PackScope, check_time};
 use crate::path::{SLOT_DIRECTORIES, VIEW};
@@ -93,6 +93,9 @@ pub(super) fn pack(
         writer.copy_outputs(finder.found.into_values().collect(), &mut manifest);
         writer.compare_shadowed(shadowed, &mut manifest);
         add_deleted(deleted, &mut manifest);
+        if let Some(record) = &files.deletions {
+            add_deleted_previous(order, record, &mut manifest)?;
+        }
     }
 
     if !is_live && !order.shared_inputs.iter().all(SharedInputs::are_unchanged) {

@@ -9,17 +9,14 @@ use std::path::{Path, PathBuf};
 use content::view::is_part_of_venv;
 use wire::job::as_path;
 use wire::limit::MIB;
-use wire::result::OutputEntry;
-use wire::view::{DELETED_RESULTS, OUTSIDE_RESULTS};
-use wire::{EntryKind, bytes_text};
+use wire::view::OUTSIDE_RESULTS;
 
 use super::area::{Area, joined, parent_of};
 use super::check_time;
-use super::manifest::{OUTPUTS_MAX, PackManifest, PackedFile, components};
+use super::deleted::DELETED_MAX;
+use super::manifest::{OUTPUTS_MAX, PackManifest};
 use crate::c_text::CText;
 
-/// Number of deleted paths that the results name.
-const DELETED_MAX: usize = 100;
 /// A note names a directory in which more bytes than this are not kept.
 const DROPPED_SIZE_MIN: u64 = 64 * MIB as u64;
 
@@ -150,36 +147,4 @@ pub(super) fn deleted_with_directory(
         .filter_map(|child| area.origin_of(&child))
         .take(DELETED_MAX)
         .collect()
-}
-
-/// Adds an empty file for each deleted path.
-pub(super) fn add_deleted(mut deleted: Vec<PathBuf>, manifest: &mut PackManifest) {
-    deleted.sort();
-    deleted.dedup_by(|inner, outer| inner.starts_with(outer));
-    deleted.truncate(DELETED_MAX.min(OUTPUTS_MAX - manifest.files.len()));
-
-    for path in deleted {
-        let name = [DELETED_RESULTS, path.as_os_str().as_encoded_bytes()].concat();
-        if wire::job::check_path(&name).is_err() {
-            manifest.note(format!("'{}' was deleted", bytes_text(&name)));
-            continue;
-        }
-
-        let entry = OutputEntry {
-            name,
-            kind: EntryKind::File,
-            length: 0,
-            hash: content::hash_bytes(b""),
-            mode: 0o644,
-            modified_ns: 0,
-            target: Vec::new(),
-            holes: Vec::new(),
-            contents: None,
-        };
-        manifest.files.push(PackedFile { entry, offset: 0 });
-    }
-
-    let files = &mut manifest.files;
-    files.sort_by(|a, b| components(&a.entry.name).cmp(components(&b.entry.name)));
-    files.dedup_by(|a, b| a.entry.name == b.entry.name);
 }

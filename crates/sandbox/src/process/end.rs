@@ -53,6 +53,9 @@ impl SlotProcess {
 
         self.kill_all();
         self.lease.set(None);
+        if let Some(mut deletions) = self.deletions.take() {
+            deletions.take_events();
+        }
         let error_file = std::mem::take(&mut self.error_file);
         if is_out_of_memory {
             error_file.note("zg: *** oom-kill: the job has run out of memory ***\n");

@@ -92,6 +92,7 @@ impl SlotProcess {
             Err(error) => {
                 std::mem::take(&mut self.error_file).note(&format!("zg: {}\n", error.message));
                 self.streams.end();
+                self.deletions = None;
                 if let Some(placeholder) = self.placeholders.end() {
                     self.report(&SlotReport::Missed { run, placeholder });
                 }
@@ -117,6 +118,7 @@ impl SlotProcess {
                 .begin(order, &inputs, self.sandbox.confines());
             begun.map_err(in_slot)?;
         }
+        self.deletions = self.sandbox.watch_deletions(start).map_err(in_slot)?;
         self.use_cpus(start).map_err(in_slot)?;
         self.streams.begin(start.output_size_max).map_err(in_slot)?;
         let stdin = self.open_stdin(start)?;

@@ -7,7 +7,9 @@
 //! beginning of any file that it was given is skipped as a whole. That is safe even if the program
 //! has shortened the file on purpose: the next attempt starts as after the loss of a worker.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod checkpoint;
+
+use std::collections::BTreeMap;
 use std::fs::{self, FileTimes, Permissions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::PermissionsExt;
@@ -21,6 +23,7 @@ use crate::listing::{OutputScope, Placed, outputs_of_each};
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::user::give;
 use crate::supply::InputError;
+use checkpoint::{Checkpoint, Remains};
 
 /// A shortened file with more bytes of holes counts as cut off without a comparison, because holes
 /// cost its program nothing.
@@ -37,32 +40,22 @@ impl Stager {
             return Ok(());
         }
 
-        let mut attempts = outputs_of_each(&bundles, OutputScope::Inside, &self.reader())?;
-        if let Some(roster) = &run.roster {
-            attempts = attempts
-                .into_iter()
-                .map(|it| of_member(it, roster))
-                .collect();
-        }
-
-        let mut given = BTreeMap::new();
-        let mut useful = Vec::new();
+        let width = run.roster.as_ref().map_or(1, |roster| roster.peers.len());
+        let rank = run.roster.as_ref().map_or(0, |roster| roster.rank);
+        let mut checkpoint = Checkpoint::new(width);
         let mut cut_off = None;
-        for outputs in &attempts {
-            cut_off = self.find_cut_off(outputs, &given)?;
+        for outputs in outputs_of_each(&bundles, OutputScope::All, &self.reader())? {
+            let attempt = Remains::of_each(outputs, width);
+            cut_off = self.find_cut_off(&attempt, &checkpoint)?;
             if cut_off.is_none() {
-                given.extend(outputs.iter().map(|output| (&output.0[..], output)));
-                useful.push(outputs);
+                checkpoint.add(attempt);
             }
         }
 
         let path = self.context.directory.previous(run.id);
         fs::create_dir(&path)?;
         let root = DirectoryHandle::open(&path)?;
-        // If names collide, the newest file wins.
-        for outputs in useful.into_iter().rev() {
-            self.write_outputs(outputs, &root)?;
-        }
+        self.write_outputs(&checkpoint.files_for(rank), &root)?;
         give(&path, self.owner(&run.job))?;
 
         run.has_previous = true;
@@ -70,34 +63,46 @@ impl Stager {
             format!(
                 "the files of the last attempt were not used, because its '{}' is only the \
                  beginning of an earlier one. If that is intended, put $ZG_ATTEMPT into its name",
-                bytes_text(name)
+                bytes_text(&name)
             )
         });
         Ok(())
     }
 
-    /// The name of an output that is only the beginning of the file with its name in `given`.
-    fn find_cut_off<'a>(
+    /// The name of a file that is only the beginning of the one that its member was given. All members
+    /// skip such an attempt, so that they go on from the same one.
+    fn find_cut_off(
         &self,
-        outputs: &'a [Placed],
-        given: &BTreeMap<&[u8], &Placed>,
-    ) -> Result<Option<&'a [u8]>, InputError> {
-        for output @ (name, entry, _) in outputs {
-            let Some(original @ (_, whole, _)) = given.get(&name[..]).copied() else {
-                continue;
-            };
-            if entry.kind != EntryKind::File || whole.length <= entry.length {
-                continue;
-            }
+        attempt: &[Remains],
+        checkpoint: &Checkpoint,
+    ) -> Result<Option<Vec<u8>>, InputError> {
+        for (rank, remains) in attempt.iter().enumerate() {
+            let given = checkpoint.files_for(rank).into_iter();
+            let given: BTreeMap<&[u8], &Placed> = given.map(|it| (&it.0[..], it)).collect();
 
-            if COMPARED_HOLES_MAX < entry.length.saturating_sub(entry.stored_length())
-                || self.hash_of_beginning(output, entry.length)?
-                    == self.hash_of_beginning(original, entry.length)?
-            {
-                return Ok(Some(name));
+            for output @ (name, ..) in &remains.files {
+                if let Some(original) = given.get(&name[..])
+                    && self.is_cut_off(output, original)?
+                {
+                    return Ok(Some(name.clone()));
+                }
             }
         }
         Ok(None)
+    }
+
+    fn is_cut_off(&self, output: &Placed, original: &Placed) -> Result<bool, InputError> {
+        let (_, entry, _) = output;
+        let (_, whole, _) = original;
+        if entry.kind != EntryKind::File || whole.length <= entry.length {
+            return Ok(false);
+        }
+        if COMPARED_HOLES_MAX < entry.length.saturating_sub(entry.stored_length()) {
+            return Ok(true);
+        }
+
+        let beginning = self.hash_of_beginning(original, entry.length)?;
+        Ok(self.hash_of_beginning(output, entry.length)? == beginning)
     }
 
     /// The hash of the first `end` bytes of an output, with zeros for its holes.
@@ -126,7 +131,7 @@ impl Stager {
         Ok(hasher.finish())
     }
 
-    fn write_outputs(&self, outputs: &[Placed], root: &DirectoryHandle) -> Result<(), InputError> {
+    fn write_outputs(&self, outputs: &[&Placed], root: &DirectoryHandle) -> Result<(), InputError> {
         for (name, entry, place) in outputs {
             // A newer attempt may have a file or link where an older one has a directory.
             let to = match root.entry(name) {
@@ -171,27 +176,6 @@ impl Stager {
         to.set_permissions(Permissions::from_mode(entry.mode & 0o777))?;
         Ok(to.set_times(FileTimes::new().set_modified(content::entry_time(entry.modified())))?)
     }
-}
-
-/// The files of a gang as one member has left them: those below its rank get their names back.
-fn of_member(outputs: Vec<Placed>, roster: &gang::Roster) -> Vec<Placed> {
-    let prefixes: Vec<String> = (0..roster.peers.len())
-        .map(|rank| wire::gang::rank_directory(rank as u32) + "/")
-        .collect();
-
-    let mut own = Vec::new();
-    let mut shared = Vec::new();
-    for (name, entry, place) in outputs {
-        if let Some(inner) = name.strip_prefix(prefixes[roster.rank].as_bytes()) {
-            own.push((inner.to_vec(), entry, place));
-        } else if !prefixes.iter().any(|it| name.starts_with(it.as_bytes())) {
-            shared.push((name, entry, place));
-        }
-    }
-
-    let own_names: BTreeSet<&[u8]> = own.iter().map(|(name, ..)| &name[..]).collect();
-    shared.retain(|(name, ..)| !own_names.contains(&name[..]));
-    [own, shared].concat()
 }
 
 /// The stored file that has the bytes of an output, and their offset in it.

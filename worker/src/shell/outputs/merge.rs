@@ -137,7 +137,12 @@ impl Merger {
         for (files, rank) in others.map_err(MergeError::Fetch)?.into_iter().zip(1..) {
             let mut moved = Vec::new();
             for (name, mut entry, address) in files {
-                match names.add(&mut entry, rank) {
+                let place = if outputs.is_result {
+                    names.add(&mut entry, rank)
+                } else {
+                    names.add_below_rank(&mut entry, rank)
+                };
+                match place {
                     Place::Own => {}
                     Place::BelowRank => moved.push(name),
                     Place::Shared => continue,
@@ -156,7 +161,9 @@ impl Merger {
                     self.fetch(address, &mut pack)?;
                 }
             }
-            outputs.notes.extend(moved_note(&moved, rank));
+            if outputs.is_result {
+                outputs.notes.extend(moved_note(&moved, rank));
+            }
         }
 
         if outputs.is_result {

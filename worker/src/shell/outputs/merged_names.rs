@@ -1,7 +1,8 @@
 //! The names of the files of several members in one result.
 //!
 //! Of different files with one name, that of the lowest rank keeps it. The others go below the
-//! directories of their ranks.
+//! directories of their ranks. So do all files of an attempt that has not succeeded, because the next
+//! one has to know who has written them.
 
 use std::collections::BTreeMap;
 
@@ -48,6 +49,10 @@ impl MergedNames {
             return place;
         }
 
+        self.add_below_rank(entry, rank)
+    }
+
+    pub fn add_below_rank(&mut self, entry: &mut OutputEntry, rank: u32) -> Place {
         entry.name = [rank_directory(rank).as_bytes(), &entry.name].join(&b'/');
         match self.claim(entry) {
             Place::Own => Place::BelowRank,

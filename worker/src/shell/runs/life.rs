@@ -680,6 +680,8 @@ impl Shell {
         }
 
         if run.has_previous {
+            let deletions = slot.path.join(sandbox::DELETIONS);
+            self.discard(&deletions);
             self.discard(&self.directory.previous(run.id));
         }
         if run.inputs != run.job.id {

@@ -214,6 +214,14 @@ impl ChunkRun {
         }
     }
 
+    /// The directory below `/zg` whose new files are those of the working directory.
+    pub(super) fn work_place(&self, isolation: Isolation) -> PathBuf {
+        match self.view().and_then(JobView::directory) {
+            Some(_) => self.in_subdirectory(&isolation.folder_place(&self.job.spec.project)),
+            None => "work".into(),
+        }
+    }
+
     /// `None` if the job has no view.
     pub(super) fn view_areas(&self, isolation: Isolation) -> Result<Option<ViewAreas>, NulByte> {
         let Some(view) = self.view() else {
@@ -229,7 +237,7 @@ impl ChunkRun {
 
         let folder_place = isolation.folder_place(project);
         let work = match view.directory() {
-            Some(directory) => Some(area(&self.in_subdirectory(&folder_place), &directory)?),
+            Some(directory) => Some(area(&self.work_place(isolation), &directory)?),
             None => None,
         };
 

@@ -129,6 +129,7 @@ impl BaseEnvironment {
                 .map(|layer| c_path(layer))
                 .collect::<Result<_, _>>()?,
             work_inputs: Some(c_path(&slot.isolation.folder_place(&spec.project))?),
+            work_place: c_path(&run.work_place(slot.isolation))?,
             home: home.map(c_path).transpose()?,
             placeholders: copied.map(|(copied, view)| copied.order(view, slot.isolation, &zg)),
             arguments: arguments

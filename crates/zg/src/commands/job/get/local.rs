@@ -24,7 +24,7 @@ use submit::project::listed;
 use terminal::output::Output;
 use wire::job::{as_path, without_dots};
 use wire::record::JobRecord;
-use wire::view::{DELETED_RESULTS, JobView, OUTSIDE_RESULTS};
+use wire::view::{DELETED_PREVIOUS, DELETED_RESULTS, JobView, OUTSIDE_RESULTS};
 use wire::{EntryKind, JobId};
 
 use super::GetOptions;
@@ -282,7 +282,9 @@ impl LocalResults {
                     .extend((!is_directory).then(|| Path::new("/").join(path)));
                 continue;
             }
-            if is_directory && name == Path::new(".zg") {
+            if is_directory && name == Path::new(".zg")
+                || name.starts_with(as_path(DELETED_PREVIOUS))
+            {
                 continue;
             }
 

@@ -1,0 +1,81 @@
+//! The empty outputs that stand for deleted files: those of the view, and those of earlier attempts.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use wire::bytes_text;
+use wire::job::as_path;
+use wire::result::OutputEntry;
+use wire::view::{DELETED_PREVIOUS, DELETED_RESULTS};
+
+use super::manifest::{OUTPUTS_MAX, PackManifest, PackedFile};
+use super::{OuterArea, PackOrder, PackScope};
+use crate::deletions::read_deletions;
+
+/// Number of deleted paths of the view that the results name.
+pub(super) const DELETED_MAX: usize = 100;
+
+/// Names these absolute paths of the view.
+pub(super) fn add_deleted(deleted: Vec<PathBuf>, manifest: &mut PackManifest) {
+    add_marks(DELETED_RESULTS, deleted, DELETED_MAX, manifest);
+}
+
+/// Names the files of earlier attempts that the run has deleted, and has not written again.
+pub(super) fn add_deleted_previous(
+    order: &PackOrder,
+    record: &File,
+    manifest: &mut PackManifest,
+) -> io::Result<()> {
+    let mut areas = vec![Path::new("out")];
+    // A save lacks the files of the working directory that have replaced the deleted ones.
+    if order.scope != PackScope::Save {
+        let work = order.view.as_ref().and_then(|view| view.work.as_ref());
+        areas.push(work.map_or(Path::new("work"), OuterArea::place));
+    }
+
+    let names = manifest.files.iter().map(|file| as_path(&file.entry.name));
+    let kept: BTreeSet<&Path> = names.collect();
+    let mut deleted = Vec::new();
+    for path in read_deletions(record)? {
+        let name = areas.iter().find_map(|area| path.strip_prefix(area).ok());
+        if let Some(name) = name.filter(|name| !kept.contains(name)) {
+            deleted.push(Path::new("/").join(name));
+        }
+    }
+
+    add_marks(DELETED_PREVIOUS, deleted, OUTPUTS_MAX, manifest);
+    Ok(())
+}
+
+/// Adds an empty file for each path, or for the topmost deleted directory above it.
+fn add_marks(
+    prefix: &[u8],
+    mut paths: Vec<PathBuf>,
+    count_max: usize,
+    manifest: &mut PackManifest,
+) {
+    paths.sort();
+    paths.dedup_by(|inner, outer| inner.starts_with(outer));
+    paths.truncate(count_max.min(OUTPUTS_MAX - manifest.files.len()));
+
+    for path in paths {
+        let name = [prefix, path.as_os_str().as_encoded_bytes()].concat();
+        if wire::job::check_path(&name).is_err() {
+            manifest.note(format!("'{}' was deleted", bytes_text(&name)));
+            continue;
+        }
+
+        let entry = OutputEntry {
+            name,
+            hash: content::hash_bytes(b""),
+            mode: 0o644,
+            ..OutputEntry::empty()
+        };
+        manifest.files.push(PackedFile { entry, offset: 0 });
+    }
+
+    manifest.sort();
+    manifest.files.dedup_by(|a, b| a.entry.name == b.entry.name);
+}
