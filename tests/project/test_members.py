@@ -54,6 +54,15 @@ WRONG = {
 WRONG_TURNS = {
     "saved": (f"""'P("data/deep/file").write_text("new")' {READ}""", OLD),
     "replaced": (f"""'os.rename("tool", "data/deep/file")' {READ}""", OLD),
+    "held open": (
+        """pass 'f = open("tool")' 'P("tool").write_text("new")' 'f.read(); f.close()'""",
+        "member 1 has opened the old 'tool'",
+    ),
+    "gathered by all": (
+        """'P("a.csv").touch()' 'P("b.csv").touch()' """
+        """'[open(f) for f in glob("*.csv")]' '[open(f) for f in glob("*.csv")]'""",
+        "not 'b.csv' of member 1",
+    ),
     "gathered": (
         """'P("a.csv").touch()' 'P("b.csv").touch()' '[open(f) for f in glob("*.csv")]'""",
         "not 'b.csv' of member 1",
@@ -119,6 +128,24 @@ def test_all_may_load_a_checkpoint_that_one_replaces_later(ann):
     assert ended.code == 0 and "Members share" not in ended.error, ended
 
 
+def test_a_file_that_is_open_may_be_replaced_by_a_rename(ann):
+    replace = """'time.sleep(2); os.rename("tool", "data/deep/file")'"""
+    ended = run(
+        ann, f"""./turns pass 'f = open("data/deep/file")' {replace} 'f.read()'""", "--on-each"
+    )
+    assert ended.code == 0, ended
+
+
+def test_a_common_file_that_is_removed_still_gets_a_warning(ann):
+    ended = run(ann, "echo 1 >> all; zg on 1 'echo 2 >> all'; cat all; rm all")
+    assert "member 0 has read its own 'all', without what member 1" in ended.error, ended
+
+
+def test_a_program_that_only_member_0_has_built_is_named(ann):
+    ended = run(ann, "cp tool built; zg on 1 ./built")
+    assert ended.code != 0 and "only member 0 has 'built'" in ended.error, ended
+
+
 def test_a_job_without_inputs_is_watched_too(ann):
     script, error = WRONG["parts"]
     ann.fails(f'zg run --nodes 2 --no-input sh -c "{script}"', error)
@@ -135,7 +162,6 @@ def test_each_member_may_unpack_an_input(ann):
     [
         "zg on 1 touch log; python3 -c 'import json'",
         "zg on 1 rm tool; ls",
-        """for r in 1 0; do zg on $r "python3 -c 'import json' > log$r; cat log$r"; done""",
     ],
 )
 def test_a_listing_that_may_be_harmless_gets_a_warning(ann, script):

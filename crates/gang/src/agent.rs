@@ -97,6 +97,9 @@ fn lead(server: &Arc<Server>) -> io::Result<ExitStatus> {
         wait_for_sessions(server);
         return Ok(status);
     }
+    if let Some(exchange) = server.exchange.as_ref().filter(|_| !status.success()) {
+        exchange.explain_failure();
+    }
     checked.map(|()| status)
 }
 

@@ -62,9 +62,9 @@ pub(crate) struct EntryState {
     /// It is gone, and was not there later.
     #[bilrost(3)]
     pub removed_at: Option<Instant>,
-    /// True if the member has read it after a listing that had it.
+    /// True if it was written without a rename or a removal, so that open descriptors show the change.
     #[bilrost(4)]
-    pub is_gathered: bool,
+    pub is_in_place: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]

@@ -12,7 +12,7 @@ use std::{io, process, thread};
 use wire::Instant;
 
 use super::events::EventQueue;
-use super::history::Finding;
+use super::history::{Finding, shown};
 use super::watcher::Watcher;
 use crate::message::{Changes, Complaint, Judgement, Message};
 use crate::on::EXIT_CODE_FAILED;
@@ -124,6 +124,17 @@ impl Exchange {
             eprintln!("zg: warning: {warning}");
         }
         Ok(())
+    }
+
+    /// For member 0, once the job's command has failed. No event shows that `make && mpirun` has
+    /// looked for its program on another member.
+    pub fn explain_failure(&self) {
+        if let Some(name) = self.complete_state().watcher.own_program() {
+            eprintln!(
+                "zg: note: only member 0 has '{}'. If the others need it, build it before the job",
+                shown(name).display()
+            );
+        }
     }
 
     pub fn with(&self, rank: usize) -> io::Result<()> {

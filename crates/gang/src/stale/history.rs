@@ -26,6 +26,8 @@ pub(super) struct History {
 
     /// The last time at which each file was opened as it had been submitted.
     opened: BTreeMap<PathBuf, Instant>,
+    /// The last time at which each of them was seen open.
+    held: BTreeMap<PathBuf, Instant>,
     /// The last time at which each directory was listed.
     listed: BTreeMap<PathBuf, Instant>,
     /// The last listing of a directory after which a written entry of this `pattern` was read.
@@ -38,6 +40,8 @@ struct OwnEntry {
     state: EntryState,
     /// The last listing of its directory before it was written.
     listed_before: Option<Instant>,
+    /// The last time at which it was read after it was written.
+    read_at: Option<Instant>,
 }
 
 /// The worst comes first.
@@ -47,6 +51,8 @@ enum Miss {
     Opened,
     /// A listing lacked the entry, and this member's own entries like it were then read.
     Gathered,
+    /// Both have written it, this member has read its own, and one is removed. No merge will show that.
+    Diverged,
     /// Its directory was not watched yet.
     Unwatched,
     /// A listing did not show the change. Python lists directories for each import.
@@ -78,6 +84,7 @@ impl History {
     pub fn on_written(&mut self, name: PathBuf, earliest: Instant) {
         let listed_at = self.listed.get(directory_of(&name)).copied();
         self.opened.remove(&name);
+        self.held.remove(&name);
         self.watched_late.remove(&name);
 
         let own = self.change(name, earliest);
@@ -86,6 +93,11 @@ impl History {
             own.state.written_at = Some(earliest);
             own.listed_before = listed_at;
         }
+    }
+
+    pub fn on_written_in_place(&mut self, name: PathBuf, earliest: Instant) {
+        self.on_written(name.clone(), earliest);
+        self.change(name, earliest).state.is_in_place = true;
     }
 
     pub fn on_removed(&mut self, name: PathBuf, earliest: Instant, latest: Instant) {
@@ -99,14 +111,20 @@ impl History {
                 changed_at: earliest,
                 written_at: None,
                 removed_at: None,
-                is_gathered: false,
+                is_in_place: false,
             },
             listed_before: None,
+            read_at: None,
         })
     }
 
     pub fn on_opened(&mut self, name: PathBuf, at: Instant) {
         self.opened.insert(name, at);
+    }
+
+    /// A file that was opened as it had been submitted is still open, or has just been closed.
+    pub fn on_held(&mut self, name: PathBuf, at: Instant) {
+        self.held.insert(name, at);
     }
 
     pub fn on_listed(&mut self, directory: PathBuf, at: Instant) {
@@ -118,18 +136,19 @@ impl History {
     }
 
     /// A program has read a written file. It may have found it, or a directory above it, in a listing.
-    pub fn on_read_back(&mut self, file: &Path) {
+    pub fn on_read_back(&mut self, file: &Path, at: Instant) {
+        if let Some(own) = self.own.get_mut(file) {
+            own.read_at = Some(at);
+        }
+
         for name in file.ancestors() {
             let directory = directory_of(name);
-            if let Some(own) = self.own.get_mut(name)
+            if let Some(own) = self.own.get(name)
                 && let Some(&listed_at) = self.listed.get(directory)
                 && own.listed_before != Some(listed_at)
             {
                 let kind = (directory.into(), pattern(name));
                 self.gathered.insert(kind, listed_at);
-                if !std::mem::replace(&mut own.state.is_gathered, true) {
-                    self.recent.insert(name.into());
-                }
             }
         }
     }
@@ -139,7 +158,7 @@ impl History {
         self.on_listed(directory.into(), at);
         let inside = below(&self.own, directory).map(|(name, _)| name.clone());
         for name in inside.skip(1).collect::<Vec<_>>() {
-            self.on_read_back(&name);
+            self.on_read_back(&name, at);
         }
     }
 
@@ -177,7 +196,26 @@ impl History {
     /// `has` is true for the entries that this member has now.
     pub fn findings(&self, has: impl Fn(&Path) -> bool) -> impl Iterator<Item = Finding> {
         let of_listings = self.find(move |name, state| self.miss_in_listing(name, state, &has));
-        self.old_copies().chain(of_listings)
+        self.old_copies().chain(of_listings).chain(self.diverged())
+    }
+
+    fn diverged(&self) -> impl Iterator<Item = Finding> {
+        self.others.iter().filter_map(|((name, writer), state)| {
+            let own = self.own.get(name)?;
+            let is_removed = own.state.removed_at.is_some() || state.removed_at.is_some();
+            (is_removed && state.written_at? < own.read_at?).then(|| Finding {
+                miss: Miss::Diverged,
+                name: name.clone(),
+                writer: *writer,
+            })
+        })
+    }
+
+    /// The files that this member has written, and no other.
+    pub fn written_alone(&self) -> impl Iterator<Item = &PathBuf> {
+        let foreign: BTreeSet<&PathBuf> = self.others.keys().map(|(name, _)| name).collect();
+        let names = self.own.keys();
+        names.filter(move |name| self.has_written(name) && !foreign.contains(name))
     }
 
     /// Tests each change of the others, unless this member has done the same.
@@ -200,7 +238,9 @@ impl History {
 
     fn is_opened_after(&self, name: &Path, state: EntryState) -> bool {
         let real = self.targets.get(name).map_or(name, PathBuf::as_path);
-        below(&self.opened, real).any(|(_, at)| state.changed_at < *at)
+        let held_at = self.held.get(real).filter(|_| state.is_in_place);
+        let opened_at = below(&self.opened, real).map(|(_, at)| at);
+        opened_at.chain(held_at).any(|at| state.changed_at < *at)
     }
 
     fn miss_in_listing(
@@ -214,15 +254,9 @@ impl History {
         let is_there = |at: &Instant| state.written_at.is_some_and(|it| it < *at) && !is_gone(at);
         let is_lacking = |at: &Instant| is_there(at) && !has(name);
 
-        // If each member lists and reads alike, it is probably an import and a file for each rank.
-        let is_excused = state.is_gathered && !self.has_written(directory);
         let gathered_at = self.gathered.get(&(directory.into(), pattern(name)));
         if gathered_at.is_some_and(is_lacking) {
-            return Some(if is_excused {
-                Miss::Listed
-            } else {
-                Miss::Gathered
-            });
+            return Some(Miss::Gathered);
         }
 
         let watched_at = self.watched_late.get(directory);
@@ -255,6 +289,12 @@ impl Finding {
                 ),
                 ". Without it, combine them after the job. Files for only one member belong in \
                  /tmp, or in a directory that no program lists",
+            ),
+            Miss::Diverged => (
+                format!(
+                    "has read its own '{path}', without what member {writer} has written there"
+                ),
+                "",
             ),
             Miss::Unwatched => (
                 format!("may have missed that member {writer} has changed '{path}'"),
@@ -296,7 +336,7 @@ fn pattern(name: &Path) -> Vec<u8> {
 }
 
 /// The path by which the user knows a name.
-fn shown(name: &Path) -> PathBuf {
+pub(super) fn shown(name: &Path) -> PathBuf {
     let mut parts = name.iter();
     let start = match parts.next().and_then(|top| top.to_str()) {
         Some("out") => "$ZG_OUTPUT_DIR",
@@ -346,14 +386,14 @@ mod tests {
         for name in ["work/rank0", "work/rank0/sum", "work/log"] {
             history.on_written(name.into(), Instant(12));
         }
-        history.on_read_back("work/rank0/sum".as_ref());
+        history.on_read_back("work/rank0/sum".as_ref(), Instant(14));
         assert_eq!(misses(&history, false), [Miss::Listed]);
 
         history.on_listed("work".into(), Instant(13));
-        history.on_read_back("work/log".as_ref());
+        history.on_read_back("work/log".as_ref(), Instant(14));
         assert_eq!(misses(&history, false), [Miss::Listed]);
 
-        history.on_read_back("work/rank0/sum".as_ref());
+        history.on_read_back("work/rank0/sum".as_ref(), Instant(14));
         assert_eq!(misses(&history, false), [Miss::Gathered]);
     }
 }

@@ -144,8 +144,10 @@ impl Watcher {
 
         for (name, mut file) in std::mem::take(&mut self.open) {
             if self.is_modified(&name) {
-                self.history.on_written(name, file.since);
+                self.history.on_written_in_place(name, file.since);
             } else {
+                let at = self.clock.time(self.searched_at);
+                self.history.on_held(name.clone(), at);
                 file.since = file.since.max(self.clock.time_of_change(self.searched_at));
                 self.open.insert(name, file);
             }
@@ -194,6 +196,14 @@ impl Watcher {
     /// True if this member has such an entry.
     pub fn has(&self, name: &Path) -> bool {
         self.current(name).symlink_metadata().is_ok()
+    }
+
+    /// The name of a program that no other member has.
+    pub fn own_program(&self) -> Option<&PathBuf> {
+        self.history.written_alone().find(|name| {
+            let file = self.current(name).symlink_metadata();
+            file.is_ok_and(|it| it.is_file() && it.mode() & 0o100 != 0)
+        })
     }
 
     fn on_event(&mut self, event: &Event) -> io::Result<()> {
@@ -246,7 +256,7 @@ impl Watcher {
     fn on_use(&mut self, name: PathBuf, flags: ReadFlags, earliest: Instant, latest: Instant) {
         if self.history.has_written(&name) {
             if flags.contains(ReadFlags::CLOSE_NOWRITE) {
-                self.history.on_read_back(&name);
+                self.history.on_read_back(&name, latest);
             }
         } else if flags.contains(ReadFlags::OPEN) {
             self.history.on_opened(name.clone(), latest);
@@ -263,7 +273,9 @@ impl Watcher {
             let is_copied = file.as_ref().is_some_and(|it| it.has_new_attributes);
             if flags.contains(ReadFlags::CLOSE_WRITE) && (is_copied || self.is_modified(&name)) {
                 let since = file.map_or(earliest, |file| file.since);
-                self.history.on_written(name, since);
+                self.history.on_written_in_place(name, since);
+            } else {
+                self.history.on_held(name, latest);
             }
         }
     }
