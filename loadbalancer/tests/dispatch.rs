@@ -436,6 +436,50 @@ fn a_held_job_starts_nothing_and_its_queued_chunks_are_retracted() {
     );
 }
 
+#[test]
+fn a_late_answer_to_a_retract_does_not_start_the_next_attempt() {
+    let mut balancer = a_load_balancer();
+    let mut one = Worker::number(1);
+    balancer.join(&mut one);
+    balancer.submit(j(1), 1);
+    balancer.accept(&mut one, 1, 3, j(1), r(0, 1));
+
+    let hold = |is_held| LogEvent::JobChanged {
+        job: j(1),
+        control: JobControl {
+            is_held,
+            ..JobControl::default()
+        },
+    };
+    assert_eq!(balancer.log(&[hold(true)]), ["w1: retract #2 j1 0+1"]);
+    one.seen = 2;
+    let late = one.retract_answer(2, j(1), r(0, 1), &[running(j(1), r(0, 1), 1)]);
+
+    let freed = LogEvent::HolderFreed {
+        job: j(1),
+        worker: w(1),
+        boot: one.boot,
+        attempt_max: 1,
+        ranges: vec![r(0, 1)],
+    };
+    let waiting = LogEvent::ChunksWaiting {
+        job: j(1),
+        attempt: 2,
+        wait_ms: 0,
+        ranges: vec![r(0, 1)],
+    };
+    assert_eq!(
+        balancer.log(&[freed, waiting, hold(false)]),
+        ["w1: assign #3 j1 0+1 attempt 2"]
+    );
+
+    balancer.receives(one.peer, &late);
+    one.seen = 3;
+    balancer.heartbeat(&one);
+    balancer.wait_with(ms(2_000), &[&one]);
+    assert_eq!(balancer.log(&[hold(true)]), ["w1: retract #4 j1 0+1"]);
+}
+
 /// A worker holds two chunks, and the first fails. `waits` lists the retries that the log then
 /// records, each as an attempt number and a delay in milliseconds. The worker's next heartbeat
 /// offers room.

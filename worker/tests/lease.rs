@@ -1,10 +1,11 @@
 //! A leased chunk starts only with the leader's grant, and runs only while its lease lasts.
 
+use wire::gang::{GangPhase, GangStart, GangState, GangStates, MemberAddress, MemberEnd};
 use wire::record::{ChunkItem, holding, records_bytes};
-use wire::{BootNonce, ChunkRange, Duration, FixedPart, LeaseReply, Message, NodeId};
-use worker::core::Event;
+use wire::{BootNonce, ChunkRange, Duration, FixedPart, Hash, LeaseReply, Message, NodeId, Record};
+use worker::core::{Event, RunEnd};
 
-use crate::scenario::{BOOT, MASTER, Scenario, a_worker, job};
+use crate::scenario::{BOOT, LB1, MASTER, Scenario, a_worker, job};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -44,6 +45,15 @@ fn next_request(worker: &mut Scenario) -> u64 {
 
 /// Answers a request with a lease of 10 s for these chunks.
 fn reply(worker: &mut Scenario, request: u64, chunks: &[u32]) -> Vec<String> {
+    reply_with(worker, request, chunks, Vec::new())
+}
+
+fn reply_with(
+    worker: &mut Scenario,
+    request: u64,
+    chunks: &[u32],
+    all: Vec<GangState>,
+) -> Vec<String> {
     let items: Vec<ChunkItem> = chunks
         .iter()
         .map(|chunk| ChunkItem::new(job(1), ChunkRange::one(*chunk), 1, holding::RUNNING))
@@ -55,7 +65,8 @@ fn reply(worker: &mut Scenario, request: u64, chunks: &[u32]) -> Vec<String> {
         num_items: items.len() as u32,
         ..LeaseReply::DEFAULT
     };
-    worker.receives(MASTER, reply.frame(NodeId::NIL, records_bytes(&items)))
+    let body = [records_bytes(&items), &GangStates { all }.to_record()].concat();
+    worker.receives(MASTER, reply.frame(NodeId::NIL, &body))
 }
 
 #[test]
@@ -98,4 +109,45 @@ fn a_grant_does_not_outlive_a_request_that_has_released_the_chunk() {
     next_request(&mut worker);
 
     assert!(!has(&reply(&mut worker, first, &[0]), "start"));
+}
+
+#[test]
+fn the_loss_of_a_member_does_not_count_against_the_next_attempt() {
+    let mut worker = a_worker().build();
+    worker.spec.requirements.members = Some(2);
+    worker.assign(1, job(1), 0, 1);
+    worker.step(Event::PortsBound {
+        job: job(1),
+        chunk: 0,
+        address: Some(MemberAddress::default()),
+    });
+
+    let gang = GangState {
+        job: job(1),
+        chunk: 0,
+        attempt: 1,
+        start: GangStart {
+            rank: 0,
+            members: vec![MemberAddress::default(); 2],
+            secret: Hash::NIL,
+        },
+        phase: GangPhase::Stopping,
+        ends: vec![MemberEnd { result: None }],
+    };
+    let request = next_request(&mut worker);
+    assert!(has(
+        &reply_with(&mut worker, request, &[0], vec![gang]),
+        "start"
+    ));
+
+    // The log has given member 0 up too, but no reply has said so.
+    assert!(has(&worker.assign_as(LB1, 1, 2, job(1), 0, 1, 2), "kill"));
+    worker.exits(job(1), 0, RunEnd::Signal(9));
+    assert!(has(&worker.collected(job(1), 0, true), "merge"));
+
+    let sent = [worker.uploaded(job(1), &[0]), worker.wait(SECOND)].concat();
+    assert!(
+        sent.concat().contains("attempt 2: 0+1 requeued"),
+        "{sent:?}"
+    );
 }

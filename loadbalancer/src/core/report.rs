@@ -565,8 +565,8 @@ impl LoadBalancer {
             if returned.is_empty() {
                 worker.retract_not_before = self.now + self.config.timings.resend_wait;
             }
-            for (range, _) in listed.iter().filter(|(_, listed)| listed.is_started) {
-                worker.held.mark_started(retract.job, range);
+            for (range, listed) in listed.iter().filter(|(_, listed)| listed.is_started) {
+                worker.held.mark_started(retract.job, range, listed.attempt);
             }
 
             self.release(retract.job, &returned);

@@ -141,7 +141,8 @@ impl HeldChunks {
         true
     }
 
-    pub fn mark_started(&mut self, job: JobId, range: ChunkRange) {
+    /// Chunks that were assigned again since this attempt stay as they are.
+    pub fn mark_started(&mut self, job: JobId, range: ChunkRange, attempt: u32) {
         let Some(map) = self.jobs.get_mut(&job) else {
             return;
         };
@@ -149,7 +150,7 @@ impl HeldChunks {
             map.insert(
                 piece,
                 HeldState {
-                    is_started: true,
+                    is_started: state.is_started || state.attempt <= attempt,
                     ..state
                 },
             );

@@ -212,16 +212,19 @@ impl Worker {
         let member = self.members.0.get_mut(&key).expect("the caller has it");
         let Some(gang) = &member.gang else { return };
 
+        // A run that was abandoned for a newer attempt has the number of that, but not its gang.
+        let ended = self.results.ended.get_mut(&key).expect("the caller has it");
+        let is_released = member.is_released || member.attempt < ended.attempt;
+
         let others = gang.start.members.len() - 1;
-        let is_due = member.is_released || gang.ends.len() == others;
+        let is_due = is_released || gang.ends.len() == others;
         let Some(run) = member.waiting_run.take_if(|_| is_due) else {
             return;
         };
 
         let mut ends = gang.ends.clone();
         ends.resize(others, MemberEnd { result: None });
-        let ended = self.results.ended.get_mut(&key).expect("the caller has it");
-        if !member.is_released {
+        if !is_released {
             ended.result = verdict(ended.result, &ends);
         } else if ended.result.cause != Cause::Canceled {
             ended.result.cause = Cause::Requeued;

@@ -691,7 +691,8 @@ fn message_text(frame: &[u8]) -> String {
             holds(&body[answer.credit_length as usize..])
         ),
         Message::LeaseRequest(request, body) => {
-            format!("lease {} for {}", request.request, holds(body))
+            let items = &body[..request.num_items as usize * size_of::<ChunkItem>()];
+            format!("lease {} for {}", request.request, holds(items))
         }
         Message::Killed(killed, _) => format!("killed {}", killed.request),
         Message::NodeHello(hello, _) => format!("hello {}", hello.request - FIRST_HELLO + 1),
