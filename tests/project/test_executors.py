@@ -134,7 +134,7 @@ Executor(project="primes", python="python3", node=sys.argv[1]).submit(Result).re
 """
 
 
-def test_results_from_the_worker_of_another_account_are_not_unpickled(programs):
+def test_results_from_the_worker_of_another_account_are_not_trusted(programs):
     with Machine("market", programs) as machine:
         dev = DevCluster(machine, "--workers 1 --cpus 1")
         ann, bob = (
@@ -160,6 +160,13 @@ def test_results_from_the_worker_of_another_account_are_not_unpickled(programs):
         ann.ok("test ! -e work/unpickled")
         for node in ("ann-pc", "worker1"):
             ann.ok(f"cd work; python a.py {node} && rm unpickled")
+
+        # Nor does a get take a hook or a link to her files from there.
+        planted = "mkdir .git; touch .git/config real; ln -s ~/.ssh/id key; ln -s real near"
+        run = f"zg run --no-input --project primes --node bob/bob-pc --shell '{planted}'"
+        ann.fails(f"{run} --get work", "only to a new directory")
+        ann.notes(f"{run} --get bought", "left out bought/.git/config, bought/key")
+        ann.ok("ls -A bought", "near\nreal\n")
 
 
 # Runs the check that comes before the results of a chunk are unpickled.

@@ -50,6 +50,16 @@ def test_a_repository_is_seen_whole_from_any_of_its_directories(ann):
     ann.ok("cat ../results/x y", "1\n2\ny\n")
 
 
+@pytest.mark.parametrize("options", ["", "--no-input"])
+def test_an_input_that_is_a_link_reveals_no_hidden_file(ann, options):
+    ann.write({"../.ssh/id": "key", "../data/a.csv": "1"})
+    ann.ok("ln -s ~/.ssh/id sorted; ln -s ../data data")
+
+    ann.fails(f"zg run {options} --input sorted -- cat sorted", ".ssh", "hidden")
+    ann.ok(f"zg run {options} --input data -- sh -c 'cat data/*'", "1")
+    ann.ok(f"zg run {options} --input ~/.ssh/id:key -- cat key", "key")
+
+
 def test_the_home_is_asked_for_and_its_credentials_are_hidden(ann):
     ann.write({"../data/a.csv": "1", "../.ssh/id": "key", "../R/lib": "lib", ".env": "A=1"})
     ann.write({".zgignore": "notes\n", "notes": "mine"})

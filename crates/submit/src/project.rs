@@ -24,6 +24,7 @@ use wire::view::Copying;
 use crate::local::{LocalInput, absolute_pattern};
 use crate::table::LocalRows;
 use crate::transfer::ImportedUrl;
+use crate::view::judge::Grants;
 use crate::view::{self, UserRules};
 use chunk_files::ChunkFiles;
 pub(crate) use chunk_files::chunk_directories;
@@ -90,19 +91,22 @@ pub(crate) struct JobFiles<'a> {
 }
 
 impl JobFiles<'_> {
-    /// The real paths of the inputs that the user has spelled out, and the absolute paths of those
+    /// Adds the inputs that the user has spelled out to `grants`. Returns the absolute paths of those
     /// that come from a pattern or a table. She may not know of the latter.
-    pub(crate) fn spelled_and_matched(&self) -> (Vec<Text>, Vec<PathBuf>) {
-        let mut spelled = Vec::new();
+    pub(crate) fn grant_inputs(&self, grants: &mut Grants) -> Vec<PathBuf> {
         let mut matched: Vec<PathBuf> = self.chunks.sources.iter().cloned().collect();
         for input in &self.options.inputs {
+            let path = self.here.absolute(&input.path);
+            let real = input.path.canonicalize().map(Text::from);
             if input.is_matched {
-                matched.push(self.here.absolute(&input.path));
+                matched.push(path);
+            } else if self.here.has_link(&path) {
+                grants.linked.extend(real);
             } else {
-                spelled.extend(input.path.canonicalize().map(Text::from));
+                grants.inputs.extend(real);
             }
         }
-        (spelled, matched)
+        matched
     }
 }
 
@@ -140,6 +144,19 @@ impl Here {
     pub(crate) fn in_folder<'a>(&self, path: &'a Path, folder: &Path) -> Option<&'a Path> {
         let typed = || path.strip_prefix(self.typed_folder(folder)?).ok();
         path.strip_prefix(folder).ok().or_else(typed)
+    }
+
+    /// True if an absolute path leads through a link, other than those to this directory or the home.
+    fn has_link(&self, path: &Path) -> bool {
+        let home = std::env::home_dir();
+        let mut links = path.ancestors().filter(|above| above.is_symlink());
+        links.any(|link| {
+            !self
+                .typed
+                .iter()
+                .chain(&home)
+                .any(|it| it.starts_with(link))
+        })
     }
 
     /// The path without `.` and `..`.

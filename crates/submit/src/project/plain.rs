@@ -36,14 +36,13 @@ pub(super) fn plan(request: &JobRequest, files: &JobFiles<'_>) -> Result<Project
     let executable = program.as_ref().map(|program| program.to.clone());
     inputs.extend(program);
 
-    let (spelled, mut named) = files.spelled_and_matched();
-    named.extend(files.command.local_program.clone());
-    let grants = Grants {
+    let mut grants = Grants {
         home: places::home().map(Text::from),
-        inputs: spelled,
-        named: named.iter().flat_map(|it| it.canonicalize()).collect(),
         ..Grants::default()
     };
+    let mut named = files.grant_inputs(&mut grants);
+    named.extend(files.command.local_program.clone());
+    grants.named = named.iter().flat_map(|it| it.canonicalize()).collect();
     let judge = Judge::new(&files.options.rules, &grants);
     let scan = &mut Scan::new(&judge)?;
 

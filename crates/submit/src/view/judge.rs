@@ -49,6 +49,9 @@ pub(crate) struct Grants {
     pub software: Vec<Text>,
     /// The paths that `--input` spells out.
     pub inputs: Vec<Text>,
+    /// The targets of the links that it spells out. A link reveals no hidden or private file.
+    #[serde(default)]
+    pub linked: Vec<Text>,
     /// What the command, the table and the patterns of `--input` name. It is stored with the job.
     #[serde(skip)]
     pub named: Vec<PathBuf>,
@@ -127,6 +130,7 @@ impl Judge {
         };
 
         let directories = grants.project.iter().chain(&grants.searched);
+        let directories = directories.chain(&grants.linked);
         let named = grants.named.iter().map(PathBuf::as_path);
         for path in directories.map(Text::as_path).chain(named) {
             judge.at(path).default = Some(Rule::Send);

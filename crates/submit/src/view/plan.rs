@@ -120,8 +120,7 @@ pub(crate) fn plan(
 fn grants_of(wanted: &WantedPaths, files: &JobFiles<'_>) -> super::judge::Grants {
     let mut grants = wanted.to_grants();
 
-    let (inputs, matched) = files.spelled_and_matched();
-    grants.inputs = inputs;
+    let matched = files.grant_inputs(&mut grants);
 
     let named = files.command.named.iter().chain(&files.command.programs);
     let named = named.filter(|path| path.is_file()).chain(&matched);

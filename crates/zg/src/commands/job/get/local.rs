@@ -1,7 +1,8 @@
 //! The local directory that results are written to.
 //!
 //! A directory that a get has made takes any result. In one of the user's own, a result stays within
-//! the project, keeps out of `.git`, and is no link to another place.
+//! the project, keeps out of `.git`, and is no link to another place. The last two always hold for
+//! results from the workers of other accounts.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -39,6 +40,8 @@ pub(super) struct LocalResults {
     is_forced: bool,
     /// True if the job is the user's. Only then are its paths those of this computer.
     is_own: bool,
+    /// True once a job has had results from the worker of another account.
+    is_foreign: bool,
     /// The permission bits that no result gets.
     masked: u32,
     /// The job whose results are being written, and what it saw, if that is needed and still there.
@@ -51,6 +54,8 @@ pub(super) struct LocalResults {
     /// The results that were not written, and the files that chunks have deleted.
     elsewhere: BTreeSet<PathBuf>,
     deleted: BTreeSet<PathBuf>,
+    /// The results that were not written because of `is_foreign`.
+    refused: BTreeSet<PathBuf>,
     /// The directories to which replaced files may have been moved.
     replaced: BTreeSet<PathBuf>,
     /// The files that were in the directory before, and are no results so far.
@@ -87,6 +92,7 @@ impl LocalResults {
             number: found.number,
             is_forced: options.force,
             is_own,
+            is_foreign: false,
             // Another account must not decide who may use this person's files either.
             masked: if is_own { 0 } else { umask() },
             sent: None,
@@ -96,6 +102,7 @@ impl LocalResults {
             fetched: Fetched::default(),
             elsewhere: BTreeSet::new(),
             deleted: BTreeSet::new(),
+            refused: BTreeSet::new(),
             replaced: BTreeSet::new(),
             leftovers: BTreeSet::new(),
         })
@@ -144,12 +151,11 @@ impl LocalResults {
 
     /// Refuses to put results from the workers of other accounts among the user's files.
     pub(super) fn check_source(
-        &self,
+        &mut self,
         connection: &mut Connection,
         job: &JobRecord,
     ) -> Result<(), Failure> {
-        let is_empty = self.path.read_dir().is_ok_and(|mut it| it.next().is_none());
-        if job.ran_on_own_workers || is_empty || self.is_made(&self.path) {
+        if job.ran_on_own_workers {
             return Ok(());
         }
 
@@ -164,6 +170,12 @@ impl LocalResults {
         let Some(worker) = foreign else {
             return Ok(());
         };
+        self.is_foreign = true;
+
+        let is_empty = self.path.read_dir().is_ok_and(|mut it| it.next().is_none());
+        if is_empty || self.is_made(&self.path) {
+            return Ok(());
+        }
         let number = self.number;
         Err(Failure::usage(format!(
             "job {} has results from {worker}, which may be another account's worker, so they go \
@@ -288,6 +300,13 @@ impl LocalResults {
                 continue;
             }
 
+            let inner = as_path(&result.path);
+            if self.is_foreign && !is_harmless(&result, inner, real) {
+                self.refused
+                    .extend((!is_directory).then(|| real.join(inner)));
+                continue;
+            }
+
             if let Some(top) = own_directory(&result).map(|top| real.join(top))
                 && last_top.as_ref().is_none_or(|(last, _)| *last != top)
             {
@@ -392,6 +411,13 @@ impl LocalResults {
                 "zg: job {number} also wrote {}, which a get does not put among your files. To fetch \
                  all: zg get {number} job-{number}",
                 listed(self.elsewhere.iter().map(shown))
+            ));
+        }
+        if !self.refused.is_empty() {
+            output.note(&format!(
+                "zg: left out {}: the worker of another account cannot give you a .git, a \
+                 .zgignore, or a link that leaves the directory",
+                listed(self.refused.iter().map(shown))
             ));
         }
         if !self.deleted.is_empty() {
