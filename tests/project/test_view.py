@@ -35,6 +35,12 @@ def test_variables_go_unless_they_are_secret_or_of_this_machine(ann):
     ann.compare("sh -c 'echo $HOME; cd; pwd'")
 
 
+def test_a_parameter_is_sent_even_if_a_terminal_has_a_similar_variable(ann):
+    names = "WINDOW TEMP HIST_BINS WT_DECAY LINES HOST KDE_BANDWIDTH USE_PROXY term".split()
+    ann.profile = "".join(f"export {name}=0.5; " for name in names)
+    ann.ok(f"TMP=/mine zg run -- sh -c 'echo $TMP ${' $'.join(names)}'", "0.5 " * 8 + "0.5\n")
+
+
 def test_a_repository_is_seen_whole_from_any_of_its_directories(ann):
     ann.write({"code/n.py": COUNT, "data/a.csv": "1\n", "results/old": "", "../other/b.csv": ""})
     ann.ok(f"git init -q && {COMMIT} && git tag v1 && echo '*.csv' > .gitignore")

@@ -12,26 +12,36 @@ use wire::job::{TemplateNames, replace};
 
 use crate::view::git;
 
-/// Names that describe this session or machine. `*` stands for any text, at one end.
+/// Names that describe this session or machine. `*` stands for any text, at one end. No line names
+/// them when they are left out, so none may be a name that people give to a parameter.
 #[rustfmt::skip]
 const OF_MACHINE: &[&str] = &[
     // The login and its terminal.
     "SSH_*", "SUDO_*", "XDG_RUNTIME_DIR", "XDG_SESSION_*", "XDG_SEAT*", "XDG_VTNR", "DBUS_*",
-    "XDG_CURRENT_DESKTOP", "DESKTOP_SESSION", "SESSION_MANAGER", "GNOME_*", "KDE_*", "DISPLAY",
-    "WAYLAND_DISPLAY", "XAUTHORITY", "WINDOWID", "TERM", "TERM_*", "TERMCAP", "COLORTERM", "COLUMNS",
-    "LINES", "LS_COLORS", "TMUX*", "STY", "WINDOW", "KITTY_*", "ITERM_*", "KONSOLE_*", "VTE_VERSION",
-    "VSCODE_*", "WSL*", "WT_*", "JPY_*", "GPG_*", "*_ASKPASS", "KRB5CCNAME", "MAIL", "MOTD_SHOWN",
-    "PS1", "PROMPT_COMMAND", "HIST*", "HOSTNAME", "HOST", "INVOCATION_ID", "JOURNAL_STREAM",
-    "SYSTEMD_EXEC_PID", "MEMORY_PRESSURE_*", "NOTIFY_SOCKET", "LISTEN_*", "MAKEFLAGS", "MFLAGS",
-    "MAKELEVEL", "STARSHIP_*", "ATUIN_*", "DIRENV_*", "TMP", "TEMP", "TEMPDIR", "DOCKER_HOST",
+    "XDG_CURRENT_DESKTOP", "DESKTOP_SESSION", "SESSION_MANAGER", "GNOME_*", "KDE_SESSION_*",
+    "DISPLAY", "WAYLAND_DISPLAY", "XAUTHORITY", "WINDOWID", "TERM", "TERM_PROGRAM*",
+    "TERM_SESSION_ID", "TERMCAP", "COLORTERM", "LS_COLORS", "TMUX*", "STY", "KITTY_*", "ITERM_*",
+    "KONSOLE_*", "VTE_VERSION", "VSCODE_*", "WSL_*", "WSLENV", "WT_SESSION", "WT_PROFILE_ID",
+    "JPY_PARENT_PID", "JPY_SESSION_NAME", "GPG_*", "*_ASKPASS", "KRB5CCNAME", "MOTD_SHOWN", "PS1",
+    "PROMPT_COMMAND", "HISTFILE*", "HISTSIZE", "HISTCONTROL", "HISTIGNORE", "HISTTIMEFORMAT",
+    "HOSTNAME", "INVOCATION_ID", "JOURNAL_STREAM", "SYSTEMD_EXEC_PID", "MEMORY_PRESSURE_*",
+    "NOTIFY_SOCKET", "LISTEN_PID", "LISTEN_FD*", "MAKEFLAGS", "MFLAGS", "MAKELEVEL", "STARSHIP_*",
+    "ATUIN_*", "DIRENV_*", "DOCKER_HOST",
     // Schedulers, and this cluster.
     "SLURM*", "PBS_*", "LSB_*", "LSF_*", "SGE_*", "OMPI_COMM_*", "PMI_*", "PMIX_*", "KUBERNETES_*",
     "ZG_*",
-    // Proxies, devices, and the sizes of pools.
-    "*_PROXY", "*_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL", "*_NUM_THREADS", "*_MAX_THREADS",
+    // Devices, and the sizes of pools.
+    "*_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL", "*_NUM_THREADS", "*_MAX_THREADS",
     "OMP_THREAD_LIMIT", "VECLIB_MAXIMUM_THREADS", "GOMAXPROCS", "*_CPU_COUNT", "MC_CORES",
     "R_PARALLELLY_*",
 ];
+/// These describe the machine in upper and in lower case.
+#[rustfmt::skip]
+const PROXIES: [&str; 6] = [
+    "*HTTP_PROXY", "*HTTPS_PROXY", "FTP_PROXY", "SOCKS_PROXY", "ALL_PROXY", "*NO_PROXY",
+];
+/// These describe the machine only if they are absolute paths. `TEMP` may also be a temperature.
+const PLACES: [&str; 4] = ["TMP", "TEMP", "TEMPDIR", "MAIL"];
 /// Names that are true of a job only if it has a view.
 const OF_USER: [&str; 4] = ["HOME", "USER", "LOGNAME", "XDG_*"];
 /// A name looks secret if one of its words ends in one of these, or is one of `SECRET_WORDS`.
@@ -127,7 +137,7 @@ pub(super) fn add_defaults(
     for (name, value) in env::vars_os() {
         let text = name.to_string_lossy();
         let is_true_only_here = is_own_variable(&text)
-            || matches_any(OF_MACHINE, &text.to_uppercase())
+            || is_of_machine(&text, &value)
             || !has_view && matches_any(&OF_USER, &text)
             || is_program_unknown && text == "PATH";
         if is_true_only_here || has(request, &Text::from(&name)) {
@@ -161,6 +171,12 @@ pub(super) fn add_defaults(
         let names = secret.join(", ");
         format!("not sent, because {subject} secret: {names}. Use --secret NAME or --env NAME")
     })
+}
+
+fn is_of_machine(name: &str, value: &OsStr) -> bool {
+    matches_any(OF_MACHINE, name)
+        || matches_any(&PROXIES, &name.to_uppercase())
+        || PLACES.contains(&name) && Path::new(value).is_absolute()
 }
 
 fn matches_any(patterns: &[&str], name: &str) -> bool {
