@@ -409,12 +409,16 @@ def test_a_large_change_reaches_later_calls():
 
 
 def test_a_generator_that_is_sent_as_a_global_warns():
-    program = (
-        "import random, ziggurat\nrng = random.Random()\n"
-        "ziggurat.Executor().submit(lambda: rng.random()).result()"
-    )
+    program = """
+import random, types, ziggurat
+rng = random.Random()
+model = types.SimpleNamespace(parts=[random.Random()])
+with ziggurat.Executor(1) as executor:
+    executor.submit(lambda own=random.Random(): (rng.random(), len(model.parts))).result()
+"""
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
-    assert b"the generator 'rng'" in ended.stderr
+    for place in (b"'rng'", b"'model'", b"the defaults of '<lambda>'"):
+        assert b"the generator in " + place in ended.stderr
 
 
 def test_odd_exceptions_and_a_buffer_behave_as_in_the_standard_pool():

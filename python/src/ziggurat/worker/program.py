@@ -2,8 +2,10 @@
 
 import enum
 import functools
+import gc
 import importlib
 import io
+import itertools
 import mmap
 import operator
 import os
@@ -25,6 +27,8 @@ _GENERATORS = {
 _HIDDEN = ("__", "_abc_")
 _METHODS = (types.FunctionType, classmethod, staticmethod, property)
 _TRACEBACKS_MAX = 3
+# The number of objects in one global among which a generator is searched.
+_SEARCHED_MAX = 200
 
 
 def mapped_input(name):
@@ -152,9 +156,13 @@ class ClientProgram:
 
         before = self.variables()
         try:
-            return pickle.loads(content, buffers=map(self.read_blob, buffers))
+            loaded = pickle.loads(content, buffers=map(self.read_blob, buffers))
         finally:
             self.keep_globals(before)
+
+        if isinstance(loaded, types.FunctionType) and _has_generator(loaded):
+            self.warn_of_generator(f"the defaults of '{loaded.__name__}' is sent with it")
+        return loaded
 
     def keep_globals(self, before):
         """Undoes what a function has brought, where this process knows better."""
@@ -169,11 +177,14 @@ class ClientProgram:
             if name in before and (is_unchanged or name in self.kept):
                 owner, _, attribute = name.rpartition(".")
                 setattr(vars(self.main).get(owner, self.main), attribute, before[name])
-            elif _is_generator(value):
-                self.warn(
-                    f"the generator '{name}' is sent as a global, so each process draws the same "
-                    "numbers from it. Pass a seed to each call"
-                )
+            elif _has_generator(value):
+                self.warn_of_generator(f"'{name}' is sent as a global")
+
+    def warn_of_generator(self, how):
+        self.warn(
+            f"the generator in {how}, so each process draws the same numbers from it. Pass a seed "
+            "to each call"
+        )
 
     def load_call(self, callable_pickles, arguments):
         """Returns the function of a call with its arguments. See `call.pickled_callable`."""
@@ -251,6 +262,31 @@ def _simple_value(value):
     if type(value) in (dict, list, set) and not value:
         return type(value), None
     return None
+
+
+def _has_generator(value):
+    """Searches containers, attributes and default arguments, the nearest first."""
+    found = [value]
+    for item in found:
+        if type(item) in _ATOMS:
+            continue
+        if _is_generator(item):
+            return True
+        found += itertools.islice(_parts(item), _SEARCHED_MAX - len(found))
+    return False
+
+
+def _parts(value):
+    if isinstance(value, dict):
+        return dict.values(value)
+    if type(value) in (list, tuple):
+        return value
+    if isinstance(value, types.FunctionType):
+        return [value.__defaults__, value.__kwdefaults__]
+    if isinstance(value, (type, types.ModuleType)):
+        return []
+    # This runs no code of the user, as `vars` might.
+    return gc.get_referents(value)
 
 
 def _is_generator(value):
