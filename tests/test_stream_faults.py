@@ -93,3 +93,18 @@ def test_calls_and_their_files_survive_the_loss_of_servers_and_of_a_worker(clust
 
     ann.write({"../enough": ""})
     assert program.wait(120) == 0, ann.log("sweep")
+
+
+def test_a_file_is_sent_after_the_loss_of_the_only_server_known_at_the_submit(start_cluster):
+    cluster = start_cluster(workers=1)
+    ann = cluster.login("ann")
+    ann.write({"../data/late": "sent\n", "job.sh": "cat ~/data/late"})
+    job = ann.ok("zg -q submit --hold -- sh job.sh").strip()
+
+    cluster.add_servers(2)
+    ann.ok("zg node list; zg allow ~/data")
+    until("the files are copied", lambda: cluster.operator.run("zg doctor").code == 0)
+    cluster.server.root.run(KILL_NODES)
+
+    ann.ok(f"zg job release {job} && zg wait {job}")
+    ann.ok(f"zg logs {job}", "sent\n")

@@ -58,14 +58,7 @@ struct Agent {
 
 /// Answers until no job from this computer is unfinished. Returns at once if another process does.
 pub fn serve(connection: Connection) -> Result<(), Failure> {
-    let mut agent = Agent {
-        computer: computer_id(connection.cluster()),
-        jobs: BTreeMap::new(),
-        waits: None,
-        active_at: connection.clock().now(),
-        connection,
-    };
-
+    let mut agent = Agent::new(connection);
     while let Ok(socket) = address_of(agent.computer).and_then(|it| UnixDatagram::bind_addr(&it)) {
         let has_cluster = agent.serve(&socket);
         drop(socket);
@@ -79,6 +72,28 @@ pub fn serve(connection: Connection) -> Result<(), Failure> {
 }
 
 impl Agent {
+    fn new(connection: Connection) -> Self {
+        Self {
+            computer: computer_id(connection.cluster()),
+            jobs: BTreeMap::new(),
+            waits: None,
+            active_at: connection.clock().now(),
+            connection,
+        }
+    }
+
+    /// A connection that also knows the masters which later commands have recorded, if there are any.
+    fn reconnect(&self) -> Option<Connection> {
+        let mut cluster = self.connection.cluster().clone();
+        let recorded = Cluster::load(&cluster.dir).ok()?.masters;
+        if recorded.iter().all(|it| cluster.masters.contains(it)) {
+            return None;
+        }
+
+        cluster.masters = recorded;
+        Connection::open(cluster).ok()
+    }
+
     fn list(&mut self) -> Result<AskingJobs, ClientError> {
         self.connection.ask(&ListAsking {
             computer: self.computer,
@@ -93,7 +108,7 @@ impl Agent {
 
     /// Returns false if it ends because the cluster is gone.
     fn serve(&mut self, socket: &UnixDatagram) -> bool {
-        let clock = self.connection.clock();
+        let mut clock = self.connection.clock();
         let mut seen_at = clock.now();
         let mut has_jobs = true;
 
@@ -106,7 +121,13 @@ impl Agent {
                 }
                 Err(_) if !has_jobs || self.connection.is_key_refused() => return false,
                 Err(_) if self.since(seen_at) > OUTAGE_MAX => return false,
-                Err(_) => {}
+                Err(_) => {
+                    if let Some(connection) = self.reconnect() {
+                        *self = Self::new(connection);
+                        clock = self.connection.clock();
+                        seen_at = clock.now();
+                    }
+                }
             }
 
             let idle = self.since(self.active_at);
