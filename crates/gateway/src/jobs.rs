@@ -292,11 +292,12 @@ pub fn table(connection: &mut Connection, call: &Call) -> ApiResult {
         None => usize::MAX,
     };
 
+    let is_descending = call.flag("descending")?;
     let mut table;
     if let Some(column) = call.query.get("sort") {
         let chunks = connection.chunks(job.job)?;
         table = connection.result_table(&job, chunks)?;
-        table.sort(column, call.flag("descending")?)?;
+        table.sort(column, is_descending)?;
         table.rows.drain(..offset.min(table.rows.len()));
         table.rows.truncate(count);
     } else {
