@@ -134,7 +134,8 @@ def test_each_part_of_a_key_runs_the_chunks_that_have_it(ann):
     change(4, "echo 1 > ../stdin", options="--stdin ../stdin")
     change(4, "echo 2 > ../stdin", "standard input changed", "--stdin ../stdin")
     run(0, "--secret ONE")
-    change(0, "echo other | zg secret set ONE", options="--secret ONE")
+    change(0, "echo 1 | zg secret set ONE; echo 3 | zg secret set TWO", options="--secret ONE")
+    change(4, "echo other | zg secret set ONE", "a secret changed", "--secret ONE")
 
 
 COUNT = f'#!/bin/sh\nwc -l < "$1" > lines; {RANDOM}\n'
@@ -398,7 +399,7 @@ def test_numbers_are_in_the_key_of_a_row_only_if_they_are_used(ann):
         runs.expect(count, f"zg run --cache --param x={values} --shell ': equal {{x}}; {RANDOM}'")
 
 
-def test_only_successes_are_reused_and_only_on_request(ann):
+def test_only_successes_are_reused_and_only_on_request(ann, cluster):
     runs = Runs(ann)
     script = f"--param code=0,1 --shell '{RANDOM}; exit {{code}}' || true"
     runs.expect(2, f"zg run {script}")
@@ -416,11 +417,12 @@ def test_only_successes_are_reused_and_only_on_request(ann):
         ann.ok("zg job logs last.1", expected)
 
     # A refresh that fails does not bring older results back.
-    flaky = "--secret WORD --param x=1 --shell 'echo $WORD; test $WORD != fails'"
-    for word, option in [("old", "--cache"), ("fails", "--cache=refresh"), ("new", "--cache")]:
-        ann.ok(
-            f"echo {word} | zg secret set WORD >&2; zg run {option} {flaky} || true", f"{word}\n"
-        )
+    # The name of its file is put together, so the file does not count.
+    flaky = "--param x=1 --shell 'word=$(cat $(echo drow/bil/rav/ | rev)); echo $word; $word'"
+    for word, option in [("true", "--cache"), ("false", "--cache=refresh"), (":", "--cache")]:
+        for machine in cluster.workers:
+            machine.root.ok(f"echo {word} > /var/lib/word")
+        ann.ok(f"zg run {option} {flaky} || true", f"{word}\n")
 
     held = ann.ok(f"zg -q submit --hold --cache={number} -- true").strip()
     ann.fails(f"zg job forget {number}", held)

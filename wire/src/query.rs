@@ -432,6 +432,9 @@ pub struct GetJobSecrets {
     pub job: JobId,
     #[bilrost(2)]
     pub proof: AssignmentProof,
+    /// True if the answer is to have a digest, which workers of 0.1.0 cannot decode.
+    #[bilrost(3)]
+    pub wants_digest: bool,
 }
 
 /// For gateways: reads the password with which the image of a task is imported, while that import

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::limit::{KIB, NAME_SIZE_MAX};
-use crate::{ChunkRange, NodeId, WallTime, choice_record, store};
+use crate::{ChunkRange, Hash, NodeId, WallTime, choice_record, store};
 
 /// Maximum size of a value, in bytes.
 pub const VALUE_SIZE_MAX: usize = 32 * KIB;
@@ -74,7 +74,12 @@ pub struct AssignmentProof {
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
 pub enum SecretsAnswer {
     #[bilrost(tag(1), message)]
-    Values { values: SecretValues },
+    Values {
+        values: SecretValues,
+        /// Stands for the values of the program's secrets in a key of `--cache`. Only masters can
+        /// compute it, so it does not help to guess them.
+        digest: Option<Hash>,
+    },
     /// The worker does not hold the current attempt of this chunk.
     #[bilrost(tag(2), message)]
     NotHeld,

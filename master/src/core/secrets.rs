@@ -9,7 +9,8 @@ use crypto_box::aead::Aead;
 use crypto_box::{Nonce, PublicKey, SalsaBox, SecretKey};
 use wire::query::{GetJobSecrets, GetRegistryLogin};
 use wire::secret::{
-    AssignmentProof, NewSecret, REGISTRY_PREFIX, RegistryLogin, SecretValue, SecretsAnswer,
+    AssignmentProof, NewSecret, REGISTRY_PREFIX, RegistryLogin, SecretValue, SecretValues,
+    SecretsAnswer,
 };
 use wire::{AccountId, ClientKey, ErrorCode, Hash, Kind, NodeId};
 
@@ -230,7 +231,7 @@ impl Core {
             }
         };
         let is_trusted = serves_owner || job.settings.port.is_some();
-        let mut values = wire::secret::SecretValues::new();
+        let mut values = SecretValues::new();
         for (variable, name) in &job.settings.secrets {
             if name.starts_with(wire::store::SECRET_PREFIX) && !serves_owner {
                 let why = format!(
@@ -261,7 +262,24 @@ impl Core {
             };
             values.insert(variable.clone(), value);
         }
-        Ok(SecretsAnswer::Values { values })
+
+        let digest = get.wants_digest.then(|| self.digest_of(job.owner, &values));
+        Ok(SecretsAnswer::Values {
+            digest: digest.transpose()?,
+            values,
+        })
+    }
+
+    /// The keys of stores do not count, because no program gets them.
+    fn digest_of(&self, account: AccountId, values: &SecretValues) -> Result<Hash, ErrorReply> {
+        let mut bytes = Vec::new();
+        for (variable, value) in values {
+            if !variable.starts_with(wire::store::SECRET_PREFIX) {
+                // No value contains a NUL byte.
+                bytes.extend([&label(account, variable)[..], &value.0, &[0]].concat());
+            }
+        }
+        Ok(self.secrets_key()?.derive("digest", &bytes))
     }
 
     pub(super) fn registry_login(

@@ -105,9 +105,6 @@ impl Stager {
         {
             key.add("variable", &[name, value]);
         }
-        for name in &command.secrets {
-            key.add("secret", &[name.as_bytes()]);
-        }
 
         // The files of single chunks count by themselves, and so do those of the view.
         let mut mounts = project.mounts.clone();
@@ -152,12 +149,14 @@ impl Stager {
         Ok(key.finish())
     }
 
-    /// The key of a run that has its row. `files` are the inputs that only its chunk gets.
+    /// The key of a run that has its row. `files` are the inputs that only its chunk gets, and
+    /// `secrets` is `JobSecrets::digest`.
     pub(super) fn chunk_key(
         &self,
         run: &ChunkRun,
         shared: Hash,
         files: &[InputFile],
+        secrets: Option<Hash>,
     ) -> Result<Hash, InputError> {
         let spec = &run.job.spec;
         let values = run.values();
@@ -176,6 +175,9 @@ impl Stager {
                         .map_err(|error| error.to_string())?,
                 ],
             );
+        }
+        if let Some(digest) = secrets {
+            key.add("secrets", &[&digest.0]);
         }
         for pattern in run.output_patterns() {
             key.add("output", &[&pattern]);

@@ -25,7 +25,7 @@ const CANDIDATES_MAX: usize = 8;
 #[derive(Debug)]
 pub(crate) struct CachedJob {
     /// Hash of the parts of the key that all chunks share.
-    shared: Hash,
+    pub(super) shared: Hash,
     /// The results of the earlier jobs by key, newest first.
     earlier: BTreeMap<Hash, Vec<Bundle>>,
     pub(super) memory: ReadMemory,
@@ -88,16 +88,14 @@ impl Stager {
         Ok(earlier)
     }
 
-    /// Gives a run its key, and an earlier result if one fits. `files` are the inputs that only its
-    /// chunk gets.
+    /// Gives a run its key, and an earlier result if one fits.
     pub(super) fn look_for_result(
         &self,
         run: &mut ChunkRun,
         cached: &CachedJob,
-        files: &[InputFile],
+        key: Hash,
         isolation: Isolation,
     ) -> Result<(), InputError> {
-        let key = self.chunk_key(run, cached.shared, files)?;
         let mut miss = CacheMiss {
             named: self.named_paths(run, &cached.stamps, isolation),
             ..CacheMiss::default()

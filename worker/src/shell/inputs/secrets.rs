@@ -6,7 +6,7 @@ use std::sync::Mutex;
 
 use wire::query::GetJobSecrets;
 use wire::secret::{SecretValues, SecretsAnswer};
-use wire::{Duration, Instant, JobId};
+use wire::{Duration, Hash, Instant, JobId};
 
 use super::stage::Stager;
 use crate::lock;
@@ -17,9 +17,17 @@ use crate::supply::InputError;
 /// effect after it.
 const KEPT_MAX: Duration = Duration::from_secs(10);
 
-/// The values of each job, with the time at which the main loop first saw them.
+/// The secrets of one job.
+#[derive(Clone, Debug, Default)]
+pub(super) struct JobSecrets {
+    pub(super) values: SecretValues,
+    /// Set if the job is cached, and its program gets secrets.
+    pub(super) digest: Option<Hash>,
+}
+
+/// The secrets of each job, with the time at which the main loop first saw them.
 #[derive(Debug, Default)]
-pub(crate) struct RecentSecrets(Mutex<BTreeMap<JobId, (SecretValues, Option<Instant>)>>);
+pub(crate) struct RecentSecrets(Mutex<BTreeMap<JobId, (JobSecrets, Option<Instant>)>>);
 
 impl RecentSecrets {
     pub(super) fn drop_old(&self, now: Instant) {
@@ -28,19 +36,30 @@ impl RecentSecrets {
 }
 
 impl Stager {
-    pub(super) fn secrets(&self, run: &ChunkRun) -> Result<SecretValues, InputError> {
+    pub(super) fn secrets(&self, run: &ChunkRun) -> Result<JobSecrets, InputError> {
         let job = run.job.id;
-        if let Some((values, _)) = lock(&self.context.secrets.0).get(&job) {
-            return Ok(values.clone());
+        let spec = &run.job.spec;
+        if spec.command.needed_secrets().next().is_none() {
+            return Ok(JobSecrets::default());
         }
+        if let Some((secrets, _)) = lock(&self.context.secrets.0).get(&job) {
+            return Ok(secrets.clone());
+        }
+
         let proof = run
             .proof
             .clone()
             .ok_or("the chunk was not assigned by a load balancer")?;
-        match self.masters()?.ask(GetJobSecrets { job, proof })? {
-            SecretsAnswer::Values { values } => {
-                lock(&self.context.secrets.0).insert(job, (values.clone(), None));
-                Ok(values)
+        let question = GetJobSecrets {
+            job,
+            proof,
+            wants_digest: spec.cache.is_some() && !spec.command.secrets.is_empty(),
+        };
+        match self.masters()?.ask(question)? {
+            SecretsAnswer::Values { values, digest } => {
+                let secrets = JobSecrets { values, digest };
+                lock(&self.context.secrets.0).insert(job, (secrets.clone(), None));
+                Ok(secrets)
             }
             SecretsAnswer::NotHeld => {
                 Err(InputError::temporary("this attempt of the chunk has ended"))

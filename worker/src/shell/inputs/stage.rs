@@ -373,19 +373,19 @@ impl Stager {
         self.job = run.inputs;
         run.row = self.row(&run).map_err(|error| error.about("the table"))?;
         let mut files = self.chunk_inputs(&run)?;
+        let secrets = self.secrets(&run);
+        let secrets = secrets.map_err(|error| error.about("the secrets"))?;
 
         let staged = run.staged.clone();
         if let Some(cached) = &staged.cached {
-            self.look_for_result(&mut run, cached, &files, isolation)?;
+            let key = self.chunk_key(&run, cached.shared, &files, secrets.digest)?;
+            self.look_for_result(&mut run, cached, key, isolation)?;
             if run.miss.is_none() {
                 return Ok(run);
             }
         }
 
-        if run.job.spec.command.needed_secrets().next().is_some() {
-            let secrets = self.secrets(&run);
-            run.secrets = secrets.map_err(|error| error.about("the secrets"))?;
-        }
+        run.secrets = secrets.values;
         let stores = take_stores(&mut run);
         files.extend(self.fetch_objects(&run, &stores)?);
         self.search_inputs(&mut run, &files);

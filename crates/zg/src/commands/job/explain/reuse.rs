@@ -336,6 +336,13 @@ impl JobComparison {
                     Some(format!("the results in {}", printable(&input.to))),
                 ),
                 None if has_objects => (RunReason::Changed, Some(name)),
+                None if !self.draft.spec.command.secrets.is_empty() => (
+                    RunReason::Other(format!(
+                        "a secret changed, or results of job {} were missing",
+                        self.number
+                    )),
+                    None,
+                ),
                 None => (
                     RunReason::Other(format!(
                         "their keys were new, or results of job {} were missing",
