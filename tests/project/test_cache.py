@@ -5,6 +5,8 @@
 
 import pytest
 
+from lab import until
+
 RANDOM = "cat /proc/sys/kernel/random/uuid"
 
 
@@ -239,6 +241,110 @@ def test_programs_and_files_outside_the_project_count(ann, cluster):
         runs.explains(f"{name} changed")
 
 
+@pytest.mark.parametrize(
+    "options",
+    [
+        "-- ./main.sh",
+        "-- python3 main.py",
+        "--no-input -- ./work.sh",
+        "--no-input --input job:copier/made.sh -- sh made.sh",
+        "--no-input --input job:copier -- sh copier/made.sh",
+        "--stdin work.sh -- sh",
+    ],
+)
+def test_files_of_the_worker_count_if_only_a_script_names_them(ann, cluster, options):
+    script = (
+        'cat "/var/lib/named/ref/g 1.fa" /var/lib/named/index/* /var/lib/named/later/x; theirs\n'
+        "curl --version https://example.org/var/lib/named/other 1/2/2020"
+    )
+    ann.write({"work.sh": f"#!/bin/sh\n(\n{script}\n) > /dev/null 2>&1\n{RANDOM}\n"})
+    ann.write(
+        {"main.sh": "#!/bin/sh\n. ./work.sh\n", "main.py": "import os; os.system('./work.sh')"}
+    )
+    ann.ok("zg run --name copier -- cp work.sh made.sh")
+    ann.profile = "PATH=/var/lib/named/bin:$PATH; "
+
+    def change(*names):
+        for machine in cluster.workers:
+            for name in names:
+                path = f"'/var/lib/named/{name}'"
+                machine.root.ok(
+                    f"mkdir -p $(dirname {path}); echo '#' >> {path}; chmod +x {path}; "
+                    f"touch -d 2020-01-01 {path}"
+                )
+
+    for machine in cluster.workers:
+        machine.root.ok("rm -rf /var/lib/named")
+    change("ref/g 1.fa", "index/a", "bin/theirs")
+    runs = Runs(ann)
+    line = f"zg run --cache {options}"
+    runs.expect(1, line)
+
+    change("other", "ref/other", "bin/other")
+    for name, shown in [
+        ("ref/g 1.fa", "ref/g 1.fa"),
+        ("index/b", "index"),
+        ("bin/theirs", "bin/theirs"),
+        ("later/x", "later"),
+    ]:
+        runs.expect(0, line)
+        change(name)
+        runs.expect(1, line)
+        runs.explains(f"the worker's /var/lib/named/{shown} changed")
+
+
+@pytest.mark.parametrize(
+    ("options", "script"),
+    [
+        ("--", "cat ${REF:-/var/lib/ways/ref/g.fa}"),
+        ("--", "D=/var/lib/ways/ref/g.fa; cat $D"),
+        ("--", 'cat /var/lib/ways/ref/g.fa\nB=.; : "$B"/var ${B}/var + "/var"'),
+        ("--", ". /var/lib/ways/site.env; cat $REF"),
+        ("--env DIRECTORY=/var/lib/ways/ref --", "cat $DIRECTORY/g.fa"),
+        ("--param x=ref --chunk-env 'DIRECTORY=/var/lib/ways/{x}' --", "cat $DIRECTORY/g.fa"),
+        ("--no-input --input list --", "xargs cat < list"),
+    ],
+)
+def test_a_script_names_a_file_of_the_worker_and_no_other(ann, cluster, options, script):
+    def on_workers(command):
+        for machine in cluster.workers:
+            machine.root.ok(f"mkdir -p /var/lib/ways/ref; cd /var/lib/ways; {command}")
+
+    ann.write({"read.sh": f"#!/bin/sh\n{script}\n{RANDOM}\n", "list": "/var/lib/ways/ref/g.fa\n"})
+    on_workers(
+        "echo REF=/var/lib/ways/ref/g.fa > site.env; echo >> ref/g.fa; "
+        "touch -d @1 site.env ref/g.fa"
+    )
+    runs = Runs(ann)
+    for count, event in [(1, "true"), (0, "echo >> log"), (1, "echo >> ref/g.fa")]:
+        on_workers(event)
+        runs.expect(count, f"zg run --cache {options} ./read.sh")
+
+
+def test_a_file_of_the_worker_that_changes_during_a_run_is_read_again(ann, cluster):
+    def install(text):
+        for machine in cluster.workers:
+            machine.root.ok(f"echo {text} > /var/lib/changing; touch -d @1 /var/lib/changing")
+
+    install("old")
+    wait = "until grep -q newer /var/lib/changing; do sleep 0.1; done"
+    ann.write({"read.sh": f"#!/bin/sh\ncat /var/lib/changing; {wait}\n"})
+    job = ann.ok("zg -q submit --cache -- ./read.sh").strip()
+    until("it has read the file", lambda: "old" in ann.run(f"zg logs {job}").output)
+    install("newer")
+    ann.ok(f"zg wait {job}")
+
+    ann.ok("zg run --cache -- ./read.sh", "newer\n")
+
+
+def test_a_run_is_not_reused_if_a_file_names_too_many_paths_of_the_worker(ann):
+    ann.write({"sheet.csv": "".join(f"{n},/var/lib/sample-{n}\n" for n in range(1001))})
+    runs = Runs(ann)
+    for _ in range(2):
+        runs.expect(1, f"zg run --cache --shell 'wc -l sheet.csv; {RANDOM}'")
+    runs.explains("sheet.csv could not be compared")
+
+
 def test_a_run_that_has_asked_for_a_file_is_reused(ann):
     ann.write({"../data/large/a": "1", "../data/large/b": "1"})
     ann.write({"read.sh": f"#!/bin/sh\ncat ~/data/*/a; echo; {RANDOM}\n"})
@@ -289,10 +395,12 @@ def test_a_file_that_was_read_puts_the_variables_that_it_mentions_into_the_key(a
         "--no-input --input job:maker/made.sh -- sh made.sh",
         "-- python -c 'import installed'",
         "-- sh /var/lib/lab/seed.sh",
+        "-- sh call.sh",
     ],
 )
 def test_the_number_counts_wherever_a_program_that_reads_it_comes_from(ann, cluster, options):
     ann.write({"seed.sh": "echo $ZG_CHUNK", "large": "\n" * (17 << 20) + "echo $ZG_CHUNK"})
+    ann.write({"call.sh": "sh /var/lib/lab/seed.sh"})
     ann.ok("zg run --name maker -- cp seed.sh made.sh")
     for machine in cluster.workers:
         machine.root.ok("mkdir -p /var/lib/lab; echo 'echo $ZG_CHUNK' > /var/lib/lab/seed.sh")

@@ -12,13 +12,13 @@ use std::path::Path;
 use std::sync::{Mutex, OnceLock};
 
 use content::{SEARCHED_HEAD_SIZE, SearchedFile};
-use sandbox::AsUser;
 use wire::EntryKind;
 use wire::job::{as_path, is_system_software};
 use wire::reads::Access;
 use wire::tree::Tree;
 
 use super::layout::part_of;
+use super::named_paths::MachineAccess;
 use super::stage::{InputFile, Stager};
 use crate::lock;
 use crate::shell::runs::chunk_run::ChunkRun;
@@ -36,7 +36,7 @@ pub(super) type Mentions = BTreeMap<Access, Vec<u8>>;
 #[derive(Debug, Default)]
 pub(super) struct JobMentions {
     /// The inputs that all chunks share.
-    files: Vec<InputFile>,
+    pub(super) files: Vec<InputFile>,
     shared: OnceLock<Mentions>,
     of_machine: Mutex<BTreeMap<Vec<u8>, Mentions>>,
 }
@@ -47,6 +47,28 @@ impl JobMentions {
             files: files.to_vec(),
             ..Self::default()
         }
+    }
+
+    /// Searches the programs among the paths of the machine in `reads`.
+    pub(super) fn on_machine(
+        &self,
+        access: &MachineAccess,
+        reads: &[wire::reads::Read],
+    ) -> Mentions {
+        let search_all = || {
+            let mut found = Mentions::new();
+            let mut known = lock(&self.of_machine);
+            for wire::reads::Read { access, path, .. } in reads {
+                if *access == Access::Machine && !is_system_software(as_path(path)) {
+                    let search = || mentions_in_program(as_path(path), path);
+                    found.extend(known.entry(path.clone()).or_insert_with(search).clone());
+                }
+            }
+            found
+        };
+        access
+            .as_user(search_all)
+            .unwrap_or_else(|| all_mentions(b"/"))
     }
 }
 
@@ -114,14 +136,12 @@ fn all_mentions(path: &[u8]) -> Mentions {
 }
 
 impl Stager {
-    /// `files` are the inputs that only this run's chunk gets, and `named` the paths of the machine
-    /// that its command names.
+    /// `files` are the inputs that only this run's chunk gets.
     pub(super) fn mentions(
         &self,
         run: &ChunkRun,
         job: &JobMentions,
         files: &[InputFile],
-        named: &[wire::reads::Read],
     ) -> Mentions {
         if run.job.spec.keys_chunk_count() || run.job.spec.is_transfer() {
             return Mentions::new();
@@ -134,20 +154,6 @@ impl Stager {
         };
         let mut found = job.shared.get_or_init(search_shared).clone();
         found.extend(self.mentions_in_inputs(files));
-
-        let user = self.context.user_rules.user_of(&run.job);
-        let acting = user.map(|user| AsUser::of(user.as_ref().map(|user| &user.ids)));
-        let Ok(Ok(_acting)) = acting else {
-            return all_mentions(b"/");
-        };
-
-        let mut known = lock(&job.of_machine);
-        for path in named.iter().map(|it| &it.path) {
-            if !is_system_software(as_path(path)) {
-                let search = || mentions_in_program(as_path(path), path);
-                found.extend(known.entry(path.clone()).or_insert_with(search).clone());
-            }
-        }
         found
     }
 
@@ -164,42 +170,34 @@ impl Stager {
         files.iter().flat_map(search).collect()
     }
 
-    fn search_file(&self, input: &InputFile, found: &mut Mentions) -> Result<(), InputError> {
+    /// Reads an input that is a single file.
+    pub(super) fn reader_of(&self, input: &InputFile) -> Result<impl Read + Seek, InputError> {
         let (offset, length) = match input.address.piece {
             Some(piece) => piece,
             None => (0, self.length_of(input.wanted())?),
         };
-        let content = RangeReader::new(length, |start, length| {
+        Ok(RangeReader::new(length, move |start, length| {
             let mut bytes = Vec::new();
             self.copy_range(input.wanted(), offset + start, length, &mut bytes)?;
             Ok(bytes)
-        });
+        }))
+    }
 
-        found.extend(mentions_of(searched(input), Ok(content)));
+    fn search_file(&self, input: &InputFile, found: &mut Mentions) -> Result<(), InputError> {
+        found.extend(mentions_of(searched(input), Ok(self.reader_of(input)?)));
         Ok(())
     }
 
     fn search_tree(&self, tree: &Tree<Vec<u8>>, found: &mut Mentions) -> Result<(), InputError> {
-        let mut small = Vec::new();
-        let mut open = vec![(Vec::new(), 0)];
-        while let Some((path, at)) = open.pop() {
-            let entry = &tree.entries()[at];
-            for child in tree.children(entry) {
-                let name = tree.name(&tree.entries()[child]);
-                let path = as_path(&path).join(as_path(name));
-                open.push((path.into_os_string().into_encoded_bytes(), child));
-            }
-
-            let has_bytes = entry.kind() == EntryKind::File && entry.length() > 0;
-            let file = part_of(tree, at, path).filter(|it| has_bytes && searched(it).is_program());
-            match file {
-                Some(file) if entry.length() > PART_SIZE => self.search_file(&file, found)?,
-                Some(mut file) => {
-                    file.address.piece.get_or_insert((0, entry.length()));
-                    small.push(file);
-                }
-                None => {}
-            }
+        let programs = files_in(tree, |file| searched(file).is_program());
+        let is_small = |file: &InputFile| {
+            file.address
+                .piece
+                .is_some_and(|(_, length)| length <= PART_SIZE)
+        };
+        let (small, large): (Vec<_>, Vec<_>) = programs.into_iter().partition(is_small);
+        for file in &large {
+            self.search_file(file, found)?;
         }
 
         for batch in small.chunks(BATCH_SIZE) {
@@ -238,7 +236,31 @@ impl Stager {
     }
 }
 
-fn searched(input: &InputFile) -> SearchedFile<'_> {
+/// The chosen files of a tree, each with its path in there, and with its piece of a stored file.
+pub(super) fn files_in(
+    tree: &Tree<Vec<u8>>,
+    is_chosen: impl Fn(&InputFile) -> bool,
+) -> Vec<InputFile> {
+    let mut files = Vec::new();
+    let mut open = vec![(Vec::new(), 0)];
+    while let Some((path, at)) = open.pop() {
+        let entry = &tree.entries()[at];
+        for child in tree.children(entry) {
+            let name = tree.name(&tree.entries()[child]);
+            let path = as_path(&path).join(as_path(name));
+            open.push((path.into_os_string().into_encoded_bytes(), child));
+        }
+
+        let has_bytes = entry.kind() == EntryKind::File && entry.length() > 0;
+        if let Some(mut file) = part_of(tree, at, path).filter(|_| has_bytes) {
+            file.address.piece.get_or_insert((0, entry.length()));
+            files.extend(Some(file).filter(&is_chosen));
+        }
+    }
+    files
+}
+
+pub(super) fn searched(input: &InputFile) -> SearchedFile<'_> {
     SearchedFile {
         path: &input.path,
         is_executable: input.mode & 0o100 != 0,
@@ -258,17 +280,18 @@ fn mentions_in_program(path: &Path, shown: &[u8]) -> Mentions {
         return Mentions::new();
     }
 
-    // It may have become a pipe meanwhile.
+    let searched = SearchedFile {
+        path: shown,
+        ..searched
+    };
+    mentions_of(searched, open_unblocked(path))
+}
+
+/// Opens a file of this machine, which may have become a pipe since it was examined.
+pub(super) fn open_unblocked(path: &Path) -> io::Result<fs::File> {
     let flags = rustix::fs::OFlags::NONBLOCK.bits() as i32;
-    let file = fs::File::options()
+    fs::File::options()
         .read(true)
         .custom_flags(flags)
-        .open(path);
-    mentions_of(
-        SearchedFile {
-            path: shown,
-            ..searched
-        },
-        file,
-    )
+        .open(path)
 }

@@ -1,23 +1,28 @@
-//! The programs and files of the worker's machine that the command of a cached run names.
+//! The programs and files of the worker's machine that a cached run names: in its command, or in a
+//! text file such as its script.
 //!
 //! They do not pass through the mount, so their sizes and times stand for their contents. Any word may
 //! be a path or a program: one too many costs at most a run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::ffi::OsStrExt;
+use std::io::{self, Read as _};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use content::view::Found;
-use sandbox::AsUser;
-use wire::Hash;
-use wire::job::{as_path, is_system_software, replace, without_dots};
+use content::{SEARCHED_HEAD_SIZE, hash_bytes};
+use node::Clock;
+use sandbox::{AsUser, Credentials};
+use wire::job::{ROOT_PATH, as_path, is_of_system, is_system_software, replace, without_dots};
 use wire::reads::{Access, Read};
+use wire::{Hash, WallTime};
 
 use super::keys::KeyHasher;
-use super::stage::Stager;
+use super::mentions::{files_in, open_unblocked, searched};
+use super::stage::{InputFile, Stager};
 use crate::lock;
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::environment::default_search_path;
@@ -27,6 +32,10 @@ use crate::shell::runs::isolation::Isolation;
 const ENTRIES_MAX: usize = 100_000;
 /// Number of the other entries of a path's directory that are looked at.
 const SIBLINGS_MAX: usize = 2_000;
+/// A run is not reused if one of its files names more paths.
+const PATHS_PER_FILE_MAX: usize = 1_000;
+/// A file up to this size, in bytes, is searched even if the run may never have read it.
+const SMALL_FILE_SIZE_MAX: u64 = 64 << 10;
 
 /// The files in these directories have no lasting content.
 const VOLATILE: [&str; 5] = ["/proc", "/sys", "/dev", "/run", "/zg"];
@@ -36,42 +45,103 @@ const PRIVATE: [&str; 2] = ["/tmp", "/var/tmp"];
 /// What separates the paths in an argument, such as a script or `--reference=/srv/a,/srv/b`.
 const SEPARATORS: &[u8] = b" \t\n\"'`=:,;|&<>(){}@";
 
-/// The stamps of the paths that the runs of a job have named. `None` = too large to compare.
+/// What the runs of a job have found out about the machine.
 #[derive(Debug, Default)]
-pub(super) struct MachineStamps(Mutex<BTreeMap<PathBuf, Option<Hash>>>);
+pub(super) struct MachineMemory {
+    /// `None` = too large to compare.
+    stamps: Mutex<BTreeMap<PathBuf, Option<Stamp>>>,
+    /// The paths that each file names. `None` = unknown.
+    named: Mutex<BTreeMap<Hash, Option<BTreeSet<PathBuf>>>>,
+}
 
-/// Where a program finds the paths that it names.
-struct PathFinder<'a> {
-    run: &'a ChunkRun,
+/// Stands for the content of a file, or of all files below a directory.
+#[derive(Clone, Copy, Debug)]
+struct Stamp {
+    hash: Hash,
+    /// The latest `ctime` among them.
+    changed_at: WallTime,
+    /// True for a small file, which may name further paths.
+    is_searched: bool,
+}
+
+/// How a run sees the machine.
+#[derive(Clone, Debug)]
+pub(super) struct MachineAccess {
     isolation: Isolation,
+    /// The outer `None` = this worker cannot take the job's user.
+    user: Option<Option<Credentials>>,
+    /// A time before the start of its program.
+    prepared_at: WallTime,
+}
+
+/// Finds and stamps the paths that one run names.
+pub(super) struct NamedPaths<'a> {
+    pub(super) run: &'a ChunkRun,
+    pub(super) access: &'a MachineAccess,
+    pub(super) memory: &'a MachineMemory,
 }
 
 impl Stager {
-    /// Looks with the rights of the job's user, who must learn nothing else from it.
-    pub(super) fn named_paths(
-        &self,
-        run: &ChunkRun,
-        stamps: &MachineStamps,
-        isolation: Isolation,
-    ) -> Vec<Read> {
-        if isolation.has_image {
-            return Vec::new();
+    pub(super) fn machine_access(&self, run: &ChunkRun, isolation: Isolation) -> MachineAccess {
+        let user = self.context.user_rules.user_of(&run.job).ok();
+        MachineAccess {
+            isolation,
+            user: user.map(|user| user.map(|it| it.ids)),
+            prepared_at: Clock::new().wall(),
         }
+    }
 
-        let user = self.context.user_rules.user_of(&run.job);
-        let acting = user.map(|user| AsUser::of(user.as_ref().map(|user| &user.ids)));
-        let Ok(Ok(_acting)) = acting else {
-            return vec![machine_read(Path::new("/"), None)];
+    /// The paths that inputs outside the view name. The mount does not record which of their files a
+    /// run reads, so of a directory only the programs and the small files at its top are searched, and
+    /// of an environment nothing.
+    pub(super) fn named_in_inputs(
+        &self,
+        machine: &NamedPaths<'_>,
+        inputs: &[InputFile],
+    ) -> Vec<Read> {
+        let is_small_at_top = |file: &InputFile| {
+            let is_small = |(_, length)| length <= SMALL_FILE_SIZE_MAX;
+            !file.path.contains(&b'/') && file.address.piece.is_some_and(is_small)
         };
 
-        let mut reads = Vec::new();
-        for path in (PathFinder { run, isolation }).find_all() {
-            let known = lock(&stamps.0).get(&path).copied();
-            let found = known.unwrap_or_else(|| stamp_of(&path));
-            reads.push(machine_read(&path, found));
-            lock(&stamps.0).insert(path, found);
+        let mut named = Vec::new();
+        let mut files = Vec::new();
+        for input in inputs {
+            if !input.is_tree {
+                files.push(input.clone());
+            } else if !input.path.starts_with(ROOT_PATH) {
+                let listed = self.for_each_page(input, |page| {
+                    files.extend(files_in(page, |file| {
+                        searched(file).is_program() || is_small_at_top(file)
+                    }));
+                    Ok(())
+                });
+                named.extend(
+                    listed
+                        .err()
+                        .map(|_| machine_read(as_path(&input.path), None)),
+                );
+            }
         }
-        reads
+
+        for file in files {
+            let id = hash_bytes(file.address.to_string().as_bytes());
+            let shown = as_path(&file.path);
+            match self.reader_of(&file) {
+                Ok(content) => named.extend(machine.of_file(id, shown, content)),
+                Err(_) => named.push(machine_read(shown, None)),
+            }
+        }
+        named
+    }
+}
+
+impl MachineAccess {
+    /// Looks with the rights of the job's user, who must learn nothing else from it. `None` if this
+    /// thread cannot take them.
+    pub(super) fn as_user<T>(&self, look: impl FnOnce() -> T) -> Option<T> {
+        let _acting = AsUser::of(self.user.as_ref()?.as_ref()).ok()?;
+        Some(look())
     }
 }
 
@@ -83,9 +153,97 @@ fn machine_read(path: &Path, found: Option<Hash>) -> Read {
     }
 }
 
-impl PathFinder<'_> {
+impl NamedPaths<'_> {
+    /// The paths that the command names.
+    pub(super) fn of_command(&self) -> Vec<Read> {
+        if self.access.isolation.has_image {
+            return Vec::new();
+        }
+
+        let paths = self.access.as_user(|| self.find_in_command());
+        self.reads(paths, Path::new("/"))
+    }
+
+    /// The paths that a file names, if it is text. `id` stands for its content, and `shown` is its
+    /// own path.
+    pub(super) fn of_file(&self, id: Hash, shown: &Path, content: impl io::Read) -> Vec<Read> {
+        if self.access.isolation.has_image {
+            return Vec::new();
+        }
+
+        self.reads(self.named_in(id, || head_of(content).ok()), shown)
+    }
+
+    /// The hash of what a path has now. `None` if that is not known.
+    pub(super) fn found_at(&self, path: &Path) -> Option<Hash> {
+        Some(self.stamp(path)?.hash)
+    }
+
+    /// Stamps these paths, and those that the small files among them name. If `paths` are unknown, the
+    /// run is not reused, and `zg job explain` names `source`.
+    fn reads(&self, paths: Option<BTreeSet<PathBuf>>, source: &Path) -> Vec<Read> {
+        let Some(mut open) = paths else {
+            return vec![machine_read(source, None)];
+        };
+
+        let mut found = BTreeMap::new();
+        while let Some(path) = open.pop_first() {
+            // The program may have read what was there before a later change.
+            let stamp = self.stamp(&path);
+            let stamp = stamp.filter(|it| it.changed_at < self.access.prepared_at);
+            let named = stamp.and_then(|stamp| self.named_on_machine(&path, stamp));
+
+            found.insert(path, stamp.filter(|_| named.is_some()).map(|it| it.hash));
+            open.extend(
+                named
+                    .into_iter()
+                    .flatten()
+                    .filter(|it| !found.contains_key(it)),
+            );
+        }
+        found
+            .iter()
+            .map(|(path, hash)| machine_read(path, *hash))
+            .collect()
+    }
+
+    fn named_on_machine(&self, path: &Path, stamp: Stamp) -> Option<BTreeSet<PathBuf>> {
+        if !stamp.is_searched {
+            return Some(BTreeSet::new());
+        }
+
+        // A file that the user cannot read names nothing to her program either.
+        let read = || open_unblocked(path).and_then(head_of).unwrap_or_default();
+        self.named_in(stamp.hash, || self.access.as_user(read))
+    }
+
+    /// The paths in the text that `read` returns, which is called once for each `id`.
+    fn named_in(
+        &self,
+        id: Hash,
+        read: impl FnOnce() -> Option<Vec<u8>>,
+    ) -> Option<BTreeSet<PathBuf>> {
+        if let Some(known) = lock(&self.memory.named).get(&id) {
+            return known.clone();
+        }
+
+        let paths = read().and_then(|text| self.access.as_user(|| self.find_in_file(&text))?);
+        lock(&self.memory.named).insert(id, paths.clone());
+        paths
+    }
+
+    fn stamp(&self, path: &Path) -> Option<Stamp> {
+        if let Some(known) = lock(&self.memory.stamps).get(path) {
+            return *known;
+        }
+
+        let stamp = self.access.as_user(|| stamp_of(path)).flatten();
+        lock(&self.memory.stamps).insert(path.to_owned(), stamp);
+        stamp
+    }
+
     /// The named paths that exist on the machine.
-    fn find_all(&self) -> BTreeSet<PathBuf> {
+    fn find_in_command(&self) -> BTreeSet<PathBuf> {
         let spec = &self.run.job.spec;
         let mut texts = spec.command.arguments_with(&self.run.values());
         texts.extend(spec.project.program.clone());
@@ -104,7 +262,93 @@ impl PathFinder<'_> {
         paths
     }
 
-    /// The values of variables that are files, or paths that the command gets by their names.
+    /// `None` if the file names too many paths.
+    fn find_in_file(&self, text: &[u8]) -> Option<BTreeSet<PathBuf>> {
+        if text.contains(&0) {
+            return Some(BTreeSet::new());
+        }
+
+        let variables = &self.run.job.spec.command.environment;
+        let words = text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
+        let values = BTreeSet::from_iter(words.filter_map(|word| variables.get(word)));
+
+        let mut named = self.paths_in_text(text);
+        named.extend(values.iter().flat_map(|value| self.paths_in_text(value)));
+        if named.len() > PATHS_PER_FILE_MAX {
+            return None;
+        }
+
+        let mut paths = self.programs_in_text(text);
+        paths.extend(named.iter().flat_map(|path| with_prefix(path)));
+        paths.extend(named);
+        paths.retain(|path| !is_of_system(path));
+        Some(paths)
+    }
+
+    fn paths_in_text(&self, text: &[u8]) -> BTreeSet<PathBuf> {
+        // Most slashes are in URLs, dates and formulas. Only few lines are split into words.
+        let tops = names_in(Path::new("/"));
+        let may_have_path = |line: &&[u8]| {
+            let is_top = |part: &[u8]| tops.iter().any(|top| part.starts_with(top));
+            let is_absolute = line.split(|byte| *byte == b'/').skip(1).any(is_top);
+            is_absolute || line.windows(3).any(|it| it == b"../")
+        };
+        let lines = text.split(|byte| b"\r\n".contains(byte));
+
+        let mut paths = BTreeSet::new();
+        for line in lines.filter(may_have_path) {
+            let words = words_of(line);
+            paths.extend(
+                words
+                    .iter()
+                    .filter_map(|word| self.path_in_line(word, line)),
+            );
+        }
+        paths
+    }
+
+    /// A missing path is cut after its first missing name, which counts because it may appear later.
+    fn path_in_line(&self, word: &[u8], line: &[u8]) -> Option<PathBuf> {
+        let word = before_wildcard(word);
+        let is_path = word.starts_with(b"/") || word.starts_with(b"../");
+        let path = self
+            .of_machine(as_path(word))
+            .filter(|it| is_path && !is_of_system(it))?;
+
+        let missing = path.ancestors().take_while(|it| !it.exists()).last();
+        let path = missing.unwrap_or(&path);
+
+        // `base + "/data"` does not mean all of the machine's /data.
+        let is_top = path.parent() == Some(Path::new("/"));
+        let is_meant = !is_top || missing.is_none() && !is_only_appended(word, line);
+        is_meant.then(|| path.to_owned())
+    }
+
+    /// The words of a text that `PATH` finds on the machine, outside its operating system.
+    fn programs_in_text(&self, text: &[u8]) -> BTreeSet<PathBuf> {
+        let mut names = BTreeSet::new();
+        for directory in self.search_path() {
+            let directory = self.of_machine(&directory).filter(|it| !is_of_system(it));
+            names.extend(directory.iter().flat_map(|it| names_in(it)));
+        }
+
+        let words = text.split(|byte| SEPARATORS.contains(byte));
+        let named = BTreeSet::from_iter(words.filter(|word| names.contains(*word)));
+        named
+            .iter()
+            .filter_map(|name| self.program_named(name))
+            .collect()
+    }
+
+    fn search_path(&self) -> Vec<PathBuf> {
+        let of_job = self.run.job.spec.command.environment.get(&b"PATH"[..]);
+        let search = of_job.cloned().unwrap_or_else(default_search_path);
+
+        let directories = search.split(|byte| *byte == b':');
+        directories.map(|it| as_path(it).to_owned()).collect()
+    }
+
+    /// The values of variables that are files, or paths that the command or a chunk gets by their names.
     fn paths_in_variables(&self, texts: &[Vec<u8>]) -> Vec<Vec<u8>> {
         let command = &self.run.job.spec.command;
         let values = self.run.values();
@@ -120,6 +364,7 @@ impl PathFinder<'_> {
                 .iter()
                 .flat_map(|it| it.split(|byte| *byte == b'$').skip(1));
             words.any(|it| it.strip_prefix(b"{").unwrap_or(it).starts_with(name))
+                || command.chunk_environment.contains_key(name)
         };
         let counts = |(name, value): &(&Vec<u8>, Vec<u8>)| {
             let path = as_path(value);
@@ -133,18 +378,15 @@ impl PathFinder<'_> {
 
     /// The first file with this name in `PATH`, unless that is one of the view.
     fn program_named(&self, name: &[u8]) -> Option<PathBuf> {
-        let of_job = self.run.job.spec.command.environment.get(&b"PATH"[..]);
-        let search = of_job.cloned().unwrap_or_else(default_search_path);
-
-        for directory in search.split(|byte| *byte == b':') {
-            let path = as_path(directory).join(as_path(name));
+        for directory in self.search_path() {
+            let path = directory.join(as_path(name));
             if let Some(path) = self.of_machine(&path).filter(|it| it.is_file()) {
                 return Some(path);
             }
 
             let view = self.run.staged.view.as_ref();
             let found = view.map(|it| it.view.find(&it.resolve(&path)));
-            if matches!(found, Some(Found::Node(_))) && self.isolation.is_confined() {
+            if matches!(found, Some(Found::Node(_))) && self.access.isolation.is_confined() {
                 return None;
             }
         }
@@ -176,7 +418,7 @@ impl PathFinder<'_> {
             || view
                 .and_then(|it| it.spec.folder())
                 .is_some_and(|it| path.starts_with(it))
-            || is_covered && self.isolation.is_confined();
+            || is_covered && self.access.isolation.is_confined();
 
         // A single slash is a separator or an operator.
         let is_named = !is_own && !is_in(&VOLATILE) && path != Path::new("/");
@@ -184,7 +426,31 @@ impl PathFinder<'_> {
     }
 }
 
-/// The parts of an argument that may be paths.
+/// True if the word is joined to something before it, wherever it stands in the line.
+fn is_only_appended(word: &[u8], line: &[u8]) -> bool {
+    let mut starts = (0..line.len()).filter(|at| line[*at..].starts_with(word));
+    starts.all(|at| match &line[..at] {
+        [before @ .., quote @ (b'"' | b'\'')] => {
+            let is_closing = before.iter().filter(|byte| *byte == quote).count() % 2 == 1;
+            is_closing || before.trim_ascii_end().ends_with(b"+")
+        }
+        [.., last] => b"})".contains(last),
+        [] => false,
+    })
+}
+
+fn head_of(content: impl io::Read) -> io::Result<Vec<u8>> {
+    let mut head = Vec::new();
+    content.take(SEARCHED_HEAD_SIZE).read_to_end(&mut head)?;
+    Ok(head)
+}
+
+fn names_in(directory: &Path) -> Vec<Vec<u8>> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.map(|it| it.file_name().into_vec()).collect()
+}
+
+/// The parts of an argument or a line that may be paths.
 fn words_of(text: &[u8]) -> Vec<Vec<u8>> {
     let unescaped = replace(text, b"\\ ", b"\0");
     let quoted = text.split(|byte| b"\"'".contains(byte));
@@ -200,7 +466,11 @@ fn words_of(text: &[u8]) -> Vec<Vec<u8>> {
     {
         let after_option = part.strip_prefix(b"-").and_then(|it| it.get(1..));
         let after_name = part.splitn(2, |byte| *byte == b'=').nth(1);
-        let found = [Some(part), after_option, after_name].into_iter().flatten();
+        // As in `${REF:-/srv/ref}`.
+        let default = part.strip_prefix(b"-").or(part.strip_prefix(b"+"));
+        let found = [Some(part), after_option, after_name, default]
+            .into_iter()
+            .flatten();
         words.extend(found.map(|word| replace(word, b"\0", b" ").into_owned()));
     }
 
@@ -227,33 +497,52 @@ fn before_wildcard(word: &[u8]) -> &[u8] {
         return word;
     };
     let slash = word[..wildcard].iter().rposition(|byte| *byte == b'/');
-    &word[..slash.unwrap_or(0)]
+    let slash = slash.unwrap_or(0);
+
+    // In `D=/srv/a; cat $D`, the wildcard belongs to another command.
+    let is_one_name = !word[slash..wildcard]
+        .iter()
+        .any(|byte| b";&|".contains(byte));
+    if is_one_name { &word[..slash] } else { b"" }
 }
 
 /// Hashes the real path, size and time of a file, or of all files below a directory.
-fn stamp_of(top: &Path) -> Option<Hash> {
+fn stamp_of(top: &Path) -> Option<Stamp> {
     let mut key = KeyHasher::default();
+    let mut changed_at = WallTime(0);
+    let is_small = top
+        .metadata()
+        .is_ok_and(|it| it.is_file() && it.len() <= SMALL_FILE_SIZE_MAX);
     let mut visited = BTreeSet::new();
     let mut open = vec![top.to_owned()];
 
     for _ in 0..ENTRIES_MAX {
         let Some(path) = open.pop() else {
-            return Some(key.finish());
+            return Some(Stamp {
+                hash: key.finish(),
+                changed_at,
+                is_searched: is_small && !is_of_system(top),
+            });
         };
         key.add("path", &[path.as_os_str().as_bytes()]);
 
         let real = path.canonicalize().unwrap_or_default();
         let is_volatile = VOLATILE.iter().any(|it| real.starts_with(it));
-        match Some(&real).filter(|_| !is_volatile).map(fs::metadata) {
-            Some(Ok(found)) if found.is_file() => {
-                let stamp = format!("{} {}.{}", found.len(), found.mtime(), found.mtime_nsec());
-                key.add("file", &[real.as_os_str().as_bytes(), stamp.as_bytes()]);
-            }
-            Some(Ok(found)) if found.is_dir() && visited.insert((found.dev(), found.ino())) => {
-                let entries = fs::read_dir(&path).into_iter().flatten().flatten();
-                open.extend(entries.map(|it| it.path()).collect::<BTreeSet<_>>());
-            }
-            Some(_) | None => {}
+        let Some(Ok(found)) = Some(&real).filter(|_| !is_volatile).map(fs::metadata) else {
+            continue;
+        };
+
+        let ctime_us = found.ctime().saturating_mul(1_000_000) + found.ctime_nsec() / 1_000;
+        changed_at = changed_at.max(WallTime(ctime_us.max(0) as u64));
+
+        if found.is_file() {
+            let stamp = format!("{} {}.{}", found.len(), found.mtime(), found.mtime_nsec());
+            key.add("file", &[real.as_os_str().as_bytes(), stamp.as_bytes()]);
+        } else if found.is_dir() && visited.insert((found.dev(), found.ino())) {
+            // An empty directory differs from a missing one.
+            key.add("directory", &[]);
+            let entries = fs::read_dir(&path).into_iter().flatten().flatten();
+            open.extend(entries.map(|it| it.path()).collect::<BTreeSet<_>>());
         }
     }
     None

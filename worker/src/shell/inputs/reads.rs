@@ -4,6 +4,7 @@
 //! they cannot disagree. Whatever is not known makes a chunk run again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Seek};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -16,6 +17,7 @@ use wire::{EntryKind, FileAddress, Hash};
 
 use super::keys::KeyHasher;
 use super::mentions::RangeReader;
+use super::named_paths::NamedPaths;
 use super::reuse::{CacheMiss, CachedJob};
 use super::view::StagedView;
 use crate::listing::StoredReader;
@@ -44,7 +46,7 @@ pub(crate) struct ViewTrace {
 /// The view of one run.
 pub(super) struct RunReads<'a> {
     run: &'a ChunkRun,
-    memory: &'a ReadMemory,
+    cached: &'a CachedJob,
     /// The view as it was staged, and with the answers since. `None` if the job has none.
     views: Option<(&'a StagedView, View<TreeBytes>)>,
 }
@@ -98,7 +100,7 @@ impl<'a> RunReads<'a> {
         let staged = run.staged.view.as_ref();
         Self {
             run,
-            memory: &cached.memory,
+            cached,
             views: staged.map(|it| (it, answered.unwrap_or_else(|| it.view.clone()))),
         }
     }
@@ -116,8 +118,21 @@ impl<'a> RunReads<'a> {
             reads.extend(self.read(*access, path));
         }
 
-        reads.extend(self.variable_reads(&reads, stored));
-        for (access, path) in miss.mentions.clone() {
+        let files = self.files_among(&reads);
+        reads.extend(self.variable_reads(&reads, &files, stored));
+
+        let machine = self.cached.named_paths(self.run, &miss.access);
+        for (path, at) in &files {
+            if let Some((hash, content)) = self.content_of(*at, stored) {
+                reads.extend(machine.of_file(hash, path, content));
+            }
+        }
+
+        let mut mentions = miss.mentions.clone();
+        if !self.run.job.spec.keys_chunk_count() {
+            mentions.extend(self.cached.mentions.on_machine(&miss.access, &reads));
+        }
+        for (access, path) in mentions {
             let found = self.found(access, as_path(&path));
             reads.push(Read {
                 access,
@@ -137,14 +152,17 @@ impl<'a> RunReads<'a> {
 
     /// The first of an earlier run's reads that would find something else now. `named` are the paths
     /// of the machine that this run's command names.
-    pub(super) fn first_change(&self, earlier: &[Read], named: &[Read]) -> Option<Read> {
+    pub(super) fn first_change(
+        &self,
+        earlier: &[Read],
+        named: &[Read],
+        machine: &NamedPaths<'_>,
+    ) -> Option<Read> {
         for read in earlier {
+            let path = as_path(&read.path);
             let found = match read.access {
-                Access::Machine => {
-                    let now = named.iter().find(|it| it.path == read.path);
-                    now.map_or(Some(Hash::NIL), |it| it.found)
-                }
-                access => self.found(access, as_path(&read.path)),
+                Access::Machine => read.found.and_then(|_| machine.found_at(path)),
+                access => self.found(access, path),
             };
             if found.is_none() || found != read.found {
                 return Some(Read {
@@ -230,7 +248,7 @@ impl<'a> RunReads<'a> {
 
     fn found_in_directory(&self, access: Access, path: &Path) -> Option<Hash> {
         let name = (access, path.as_os_str().as_bytes().to_vec());
-        if let Some(known) = lock(&self.memory.directories).get(&name) {
+        if let Some(known) = lock(&self.cached.memory.directories).get(&name) {
             return Some(*known);
         }
 
@@ -242,7 +260,7 @@ impl<'a> RunReads<'a> {
         }
 
         let found = key.finish();
-        lock(&self.memory.directories).insert(name, found);
+        lock(&self.cached.memory.directories).insert(name, found);
         Some(found)
     }
 
@@ -282,41 +300,78 @@ impl<'a> RunReads<'a> {
         Some(())
     }
 
-    /// The variables with the number and the count of chunks, if the files of `reads` mention them.
-    fn variable_reads(&self, reads: &[Read], stored: &StoredReader<'_>) -> Vec<Read> {
-        let spec = &self.run.job.spec;
-        let Some((staged, view)) = self.views.as_ref().filter(|_| !spec.keys_chunk_count()) else {
+    /// The stored files that a run with these reads may have read, except for those of environments.
+    fn files_among(&self, reads: &[Read]) -> Vec<(PathBuf, LayerEntry)> {
+        let Some((staged, view)) = &self.views else {
             return Vec::new();
         };
 
-        let mut mentioned = BTreeMap::new();
-        let mut search = |path: &Path, node: &ViewNode| {
+        let mut files = Vec::new();
+        let mut add = |path: &Path, node: &ViewNode| {
             let at = stored_entry(view, node).filter(|at| !staged.is_of_environment(*at));
-            for access in at
-                .into_iter()
-                .flat_map(|at| self.mentions(path, at, stored))
-            {
-                mentioned.entry(access).or_insert_with(|| path.to_owned());
-            }
+            files.extend(at.map(|at| (path.to_owned(), at)));
         };
+        for read in reads {
+            let path = as_path(&read.path);
+            if read.access == Access::Tree && path == Path::new("/") {
+                walk(staged, path, &mut add);
+            } else if read.access == Access::Entry
+                && let Some(node) = view.find(path).node()
+            {
+                add(path, &node);
+            }
+        }
+        files
+    }
+
+    /// The hash and the bytes of a file. `None` if the entry has none that this run may read.
+    fn content_of(
+        &self,
+        at: LayerEntry,
+        stored: &StoredReader<'_>,
+    ) -> Option<(Hash, impl io::Read + Seek)> {
+        let (staged, view) = self.views.as_ref()?;
+        let is_withheld = staged.rows_layer == Some(at.layer) && self.run.staged.withholds_rows();
+        let (file, start) = view.place(at).filter(|_| !is_withheld)?;
+
+        let entry = view.entry(at);
+        let content = RangeReader::new(entry.length(), move |offset, length| {
+            let address = FileAddress {
+                file: file.file(),
+                piece: Some((start + offset, length)),
+            };
+            Ok(stored.read_all(&[address])?.pop().unwrap_or_default())
+        });
+        Some((entry.hash(), content))
+    }
+
+    /// The variables with the number and the count of chunks, if `files` mention them.
+    fn variable_reads(
+        &self,
+        reads: &[Read],
+        files: &[(PathBuf, LayerEntry)],
+        stored: &StoredReader<'_>,
+    ) -> Vec<Read> {
+        let spec = &self.run.job.spec;
+        if self.views.is_none() || spec.keys_chunk_count() {
+            return Vec::new();
+        }
+
+        let mut mentioned = BTreeMap::new();
+        for (path, at) in files {
+            for access in self.mentions(path, *at, stored) {
+                mentioned.entry(access).or_insert_with(|| path.clone());
+            }
+        }
 
         let mut unsearched = None;
         for read in reads {
             let path = as_path(&read.path);
             match read.access {
-                Access::Entry => view
-                    .find(path)
-                    .node()
-                    .iter()
-                    .for_each(|it| search(path, it)),
-                Access::Tree => {
-                    unsearched = Some(path);
-                    if path == Path::new("/") {
-                        walk(staged, path, &mut search);
-                    }
-                }
+                Access::Tree => unsearched = Some(path),
                 Access::Machine if !is_system_software(path) => unsearched = Some(path),
                 Access::Machine
+                | Access::Entry
                 | Access::Attributes
                 | Access::Listing
                 | Access::ChunkNumber
@@ -346,36 +401,26 @@ impl<'a> RunReads<'a> {
             return BTreeSet::new();
         };
 
-        let entry = view.entry(at);
-        let is_of_row = staged.rows_layer == Some(at.layer);
-        let is_withheld = is_of_row && self.run.staged.withholds_rows();
-        let Some((file, start)) = view.place(at).filter(|_| !is_withheld) else {
+        let Some((hash, content)) = self.content_of(at, stored) else {
             return BTreeSet::new();
         };
-        let name = (path.to_owned(), entry.hash());
-        if let Some(known) = lock(&self.memory.mentions).get(&name) {
+        let name = (path.to_owned(), hash);
+        if let Some(known) = lock(&self.cached.memory.mentions).get(&name) {
             return known.clone();
         }
 
         let searched = SearchedFile {
             path: path.as_os_str().as_bytes(),
-            is_executable: entry.is_executable(),
+            is_executable: view.entry(at).is_executable(),
         };
-        let content = RangeReader::new(entry.length(), |offset, length| {
-            let address = FileAddress {
-                file: file.file(),
-                piece: Some((start + offset, length)),
-            };
-            Ok(stored.read_all(&[address])?.pop().unwrap_or_default())
-        });
-        let data_size = if is_of_row {
+        let data_size = if staged.rows_layer == Some(at.layer) {
             SEARCHED_HEAD_SIZE
         } else {
             SEARCHED_DATA_SIZE
         };
         let found = searched.variables(Ok(content), data_size);
 
-        lock(&self.memory.mentions).insert(name, found.clone());
+        lock(&self.cached.memory.mentions).insert(name, found.clone());
         found
     }
 }

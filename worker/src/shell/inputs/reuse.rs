@@ -2,15 +2,17 @@
 //! would find the same now.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
 
 use wire::job::{CacheMark, JobCache};
 use wire::reads::{Access, Read, ReadRecord};
 use wire::result::Bundle;
 use wire::{ChunkState, Hash};
 
+use super::layout::stored_input;
 use super::mentions::{JobMentions, Mentions};
-use super::named_paths::MachineStamps;
+use super::named_paths::{MachineAccess, MachineMemory, NamedPaths};
 use super::reads::{ReadMemory, RunReads};
 use super::stage::{InputFile, Stager};
 use crate::core::{JobDetails, KeyedRun};
@@ -29,19 +31,36 @@ pub(crate) struct CachedJob {
     /// The results of the earlier jobs by key, newest first.
     earlier: BTreeMap<Hash, Vec<Bundle>>,
     pub(super) memory: ReadMemory,
-    stamps: MachineStamps,
-    mentions: JobMentions,
+    machine: MachineMemory,
+    /// The paths of the machine that its program and its shared inputs name.
+    named: OnceLock<Vec<Read>>,
+    pub(super) mentions: JobMentions,
 }
 
 /// What a run that is not reused knows before its program starts.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct CacheMiss {
-    /// The paths of the machine that its command names.
+    pub(super) access: MachineAccess,
+    /// The paths of the machine that its command and its inputs outside the view name.
     pub(super) named: Vec<Read>,
     /// See `ReadRecord::miss`.
     pub(super) changed: Option<Read>,
     /// What its files outside the view mention.
     pub(super) mentions: Mentions,
+}
+
+impl CachedJob {
+    pub(super) fn named_paths<'a>(
+        &'a self,
+        run: &'a ChunkRun,
+        access: &'a MachineAccess,
+    ) -> NamedPaths<'a> {
+        NamedPaths {
+            run,
+            access,
+            memory: &self.machine,
+        }
+    }
 }
 
 impl Stager {
@@ -57,7 +76,8 @@ impl Stager {
             shared: self.shared_key(job, files)?,
             earlier: earlier.map_err(|error| error.about("the keys of an earlier job"))?,
             memory: ReadMemory::default(),
-            stamps: MachineStamps::default(),
+            machine: MachineMemory::default(),
+            named: OnceLock::new(),
             mentions: JobMentions::of(files),
         })
     }
@@ -96,19 +116,19 @@ impl Stager {
         key: Hash,
         isolation: Isolation,
     ) -> Result<(), InputError> {
-        let mut miss = CacheMiss {
-            named: self.named_paths(run, &cached.stamps, isolation),
-            ..CacheMiss::default()
-        };
+        let access = self.machine_access(run, isolation);
+        let machine = cached.named_paths(run, &access);
+        let named = machine.of_command();
 
         let mount = self.context.mount.as_ref();
         let reads = RunReads::new(run, cached, mount.and_then(|it| it.view_of(run.job.id)));
         let mut found = None;
+        let mut first_changed = None;
         for bundle in cached.earlier.get(&key).into_iter().flatten() {
             let Some(record) = self.stored_record(bundle, key) else {
                 break;
             };
-            let mut changed = reads.first_change(&record.reads, &miss.named);
+            let mut changed = reads.first_change(&record.reads, &named, &machine);
             if changed.is_none()
                 && !self
                     .masters()?
@@ -126,7 +146,7 @@ impl Stager {
                 break;
             };
 
-            miss.changed.get_or_insert(changed);
+            first_changed.get_or_insert(changed);
             if record.is_refresh {
                 break;
             }
@@ -137,6 +157,12 @@ impl Stager {
             mark: CacheMark { key, is_reused },
             bundle: found,
         });
+        let miss = CacheMiss {
+            access,
+            named,
+            changed: first_changed,
+            mentions: Mentions::new(),
+        };
         run.miss = (!is_reused).then(|| Arc::new(miss));
         Ok(())
     }
@@ -147,10 +173,26 @@ impl Stager {
             return;
         };
 
-        run.miss = Some(Arc::new(CacheMiss {
-            mentions: self.mentions(run, &cached.mentions, files, &miss.named),
-            ..Arc::unwrap_or_clone(miss)
-        }));
+        let mut miss = Arc::unwrap_or_clone(miss);
+        if !run.job.spec.is_transfer() {
+            let machine = cached.named_paths(run, &miss.access);
+            let search_shared = || {
+                let program = run.job.spec.inputs.program;
+                let mut shared = cached.mentions.files.clone();
+                shared.extend(program.map(|at| stored_input(&run.job, at as usize)));
+
+                let mut named = machine.of_file(Hash::NIL, Path::new("/"), &run.job.program[..]);
+                named.extend(self.named_in_inputs(&machine, &shared));
+                named
+            };
+
+            miss.named
+                .extend(cached.named.get_or_init(search_shared).clone());
+            miss.named.extend(self.named_in_inputs(&machine, files));
+        }
+
+        miss.mentions = self.mentions(run, &cached.mentions, files);
+        run.miss = Some(Arc::new(miss));
     }
 
     /// `None` if it cannot be read, which only costs a run.
