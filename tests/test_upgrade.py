@@ -3,6 +3,8 @@
 `cargo xtask soak upgrade` builds that release, and runs this.
 """
 
+import json
+
 import pytest
 
 from lab import REPOSITORY, Cluster, stop, until
@@ -11,7 +13,8 @@ from lab.store import KEY, SECRET, Store
 
 pytestmark = pytest.mark.upgrade
 
-EARLIER = REPOSITORY / "target/earlier/target/debug"
+RELEASE = json.loads((REPOSITORY / "tests/releases/0.1.0/release.json").read_text())
+EARLIER = REPOSITORY / "target/earlier" / RELEASE["commit"] / "target/debug"
 
 
 def install(programs, machine):

@@ -20,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The part `upgrade` builds the last release.
+          # The part `upgrade` builds each release.
           fetch-depth: 0
       # The parts `tools`, `public` and `packages` install programs from conda-forge.
       - uses: mamba-org/setup-micromamba@v2

@@ -56,26 +56,20 @@ pub(crate) fn release() -> Result {
     Ok(())
 }
 
-/// The commit of the release with the highest version.
-pub(crate) fn newest_commit() -> Result<String> {
-    let folders = std::fs::read_dir(root().join("tests/releases"))
+/// The commit of each release.
+pub(crate) fn commits() -> Result<Vec<String>> {
+    let entries = std::fs::read_dir(root().join("tests/releases"))
         .map_err(|error| format!("cannot list releases: {error}"))?;
-    let versions = folders
-        .flatten()
-        .filter(|it| it.path().is_dir())
-        .map(|it| it.file_name().to_string_lossy().into_owned());
-    let numbers = |version: &String| {
-        version
-            .split('.')
-            .map(|number| number.parse().unwrap_or(0))
-            .collect::<Vec<u64>>()
-    };
-    let newest = versions
-        .max_by_key(numbers)
-        .ok_or("there is no release: run cargo xtask soak nemesis --from COMMIT")?;
-    let release = cluster::parse(&read(format!("tests/releases/{newest}/release.json"))?)?;
-    release["commit"]
-        .as_str()
-        .map(str::to_owned)
-        .ok_or(format!("release {newest} names no commit"))
+    let mut folders = Vec::from_iter(entries.flatten().map(|it| it.path()));
+    folders.retain(|it| it.is_dir());
+    folders.sort();
+
+    let mut commits = Vec::new();
+    for folder in folders {
+        let release = cluster::parse(&read(folder.join("release.json"))?)?;
+        let commit = release["commit"].as_str();
+        let commit = commit.ok_or(format!("{} names no commit", folder.display()))?;
+        commits.push(commit.to_owned());
+    }
+    Ok(commits)
 }

@@ -26,7 +26,7 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "upgrade",
-        summary: "the nemesis and waiting jobs, with upgrades from the last release",
+        summary: "the nemesis and waiting jobs, with upgrades from each release",
         run: upgrade,
     },
     Part {
@@ -144,8 +144,9 @@ fn nemesis(arguments: &[&str]) -> Result {
 }
 
 fn upgrade(arguments: &[&str]) -> Result {
-    let commit = release::newest_commit()?;
-    nemesis(&[&["--from", &commit], arguments].concat())?;
+    for commit in release::commits()? {
+        nemesis(&[&["--from", &commit], arguments].concat())?;
+    }
 
     setup::for_clusters()?;
     let python = setup::pytest()?;

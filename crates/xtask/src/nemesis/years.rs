@@ -1,7 +1,7 @@
 //! What `--from` adds: switches between an earlier build and this one, and a restore at the end.
 
 use super::machines::{self, LOAD_BALANCERS, MASTERS, Machines, STORAGES, WORKERS};
-use crate::{Result, cargo, execute, output_of, read, shell, target, write};
+use crate::{Result, cargo, execute, output, output_of, read, shell, target, write};
 use fastrand::Rng;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -17,19 +17,24 @@ pub(super) struct Builds(pub(super) [PathBuf; 2]);
 impl Builds {
     /// Builds the `zg` of a commit. The cluster begins with it.
     pub(super) fn prepare(commit: &str, programs: &Path) -> Result<Builds> {
-        let folder = target()?.join("earlier");
+        let commit = output(
+            "git",
+            &["rev-parse", "--verify", &format!("{commit}^{{commit}}")],
+        )?;
+        let folder = target()?.join("earlier").join(commit.trim());
         let (old, new) = (folder.join("target/debug/zg"), folder.join("new"));
         let text = |path: &Path| path.to_string_lossy().into_owned();
-        // Cargo looks at the times of files, so they must not be those of the commit.
-        let extract = r#"commit=$(git rev-parse --verify "$2^{commit}"); mkdir -p "$1"; cp -f "$3/zg" "$1/new"
-            [ "$(cat "$1/commit" 2>/dev/null)" != "$commit" ] || exit 0
-            rm -rf "$1/source" "$1/commit"; mkdir "$1/source"
-            git archive "$commit" | tar -xm -C "$1/source"; echo "$commit" >"$1/commit""#;
-        shell(extract, &[&text(&folder), commit, &text(programs)])?;
+
+        let extract = r#"mkdir -p "$1"; cd "$1"; cp -f "$3/zg" new
+            [ ! -d source ] || exit 0
+            mkdir -p partial; git -C "$OLDPWD" archive "$2" | tar -x -C partial; mv partial source"#;
+        shell(extract, &[&text(&folder), commit.trim(), &text(programs)])?;
         let mut build = cargo("build --locked --package zg --target-dir ../target");
         execute(build.current_dir(folder.join("source")))?;
         if build_of(&old)? == build_of(&new)? {
-            println!("The masters have not changed since {commit}, so this build gets a suffix.");
+            println!(
+                "The masters have not changed since that commit, so this build gets a suffix."
+            );
             shell(r#"printf '\nbuild suffix: new' >>"$1""#, &[&text(&new)])?;
         }
         Ok(Builds([old, new]))
