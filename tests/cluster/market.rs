@@ -284,6 +284,11 @@ fn a_bought_job_sees_nothing_of_the_sellers_machine() {
         &format!("by alice submit --agreement {agreement} --cwd /usr -- true"),
     )
     .expect_error(2, &["--cwd"]);
+    shell(
+        &dev,
+        &format!("by alice submit --agreement {agreement} --redundancy 3 -- true"),
+    )
+    .expect_error(2, &["zg ledger market buy --redundancy"]);
     shell(&dev, &format!("by bob ledger market end {agreement}")).expect_success();
     settled(&dev, &agreement);
 }

@@ -78,6 +78,12 @@ impl OpenAgreement {
             ));
         }
 
+        if graph.jobs.iter().any(|job| job.spec.redundancy.is_some()) {
+            let failure =
+                Failure::usage("a job with --agreement has the redundancy of its agreement");
+            return Err(failure.hint("To buy copies: zg ledger market buy --redundancy N"));
+        }
+
         let submitted = connection.submit_graph(graph)?;
         self.attach(connection, submitted).map_err(|failure| {
             let number = submitted.number;
