@@ -47,7 +47,9 @@ impl WaitReason {
             let share = queue.share as f64 / 1e7;
             let weight = wire::resources::thousandths_text(queue.weight);
             lines.push(match (queue.accounts_ahead, queue.jobs_ahead) {
-                (0, 0) => "place in line: first".into(),
+                (0, 0) => {
+                    "place in line: first for now; accounts move up when their chunks end".into()
+                }
                 (accounts, jobs) => format!(
                     "place in line: behind {accounts} other accounts and {jobs} of your jobs"
                 ),

@@ -20,7 +20,7 @@ function queueDetails({ reason, queue }) {
   if (!queue) return [];
   const { accounts_ahead: accounts, jobs_ahead: jobs, share, weight } = queue;
   const ahead = [accounts > 0 && plural(accounts, 'other account'), jobs > 0 && `${plural(jobs, 'job')} of its owner`];
-  const place = accounts + jobs > 0 ? `It is behind ${ahead.filter(Boolean).join(' and ')}.` : 'It is first in line.';
+  const place = accounts + jobs > 0 ? `It is behind ${ahead.filter(Boolean).join(' and ')}.` : 'It is first in line for now.';
   const isInLine = ['priority', 'reserved'].includes(reason);
   return [
     isInLine && `${place} Its owner has ${Math.round(100 * share)} % of the recent use, with weight ${weight}.`,
