@@ -67,6 +67,8 @@ def prepare(site):
 
 def test_the_wheel_runs_the_tutorial_on_an_old_system(site):
     prepare(site)
+    # As on a real system of that age, all users can open the device.
+    site.root.ok("mknod -m 666 /run/fuse c 10 229; mount --bind /run/fuse /dev/fuse")
     ann = site.shell("ann")
     ann.interpreter = ("unshare", "--mount", "sh", "-ec", ENTER, "sh")
     ann.folder = site.folder / "root/home/ann/project"
