@@ -124,5 +124,7 @@ def test_ten_machines_join_move_and_lose_a_server(site):
     until("the other two have a leader", lambda: len(desk.nodes("master")) == 2, seconds=30)
     assert desk.ok("echo new >data; zg run --array 1-50 --input data -- cat data") == "new\n" * 50
     machines["worker2"].fails(
-        "zg join worker.invitation --dir again", "tcp://server0+", "ask for a new invitation"
+        "zg join worker.invitation --dir again",
+        "tcp://server0+10.77.1.1:7001",
+        "ask for a new invitation",
     )
