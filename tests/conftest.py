@@ -72,7 +72,8 @@ def ann(cluster):
     ann = cluster.login("ann")
     yield ann
     cluster.operator.run("zg job cancel all")
-    shutil.rmtree(ann.home)
+    # `zg answer` may still write there. The rest is deleted with the laptop.
+    shutil.rmtree(ann.home, ignore_errors=True)
 
 
 @pytest.fixture

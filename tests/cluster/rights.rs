@@ -229,7 +229,9 @@ fn a_copy_of_a_job_belongs_to_whoever_submits_it() {
 #[ignore = "needs root"]
 fn an_operators_rerun_has_the_limits_and_the_cache_of_the_owner() {
     let dev = with_people();
-    let line = "zg --quiet submit --cache --param n=1-2 --shell 'test {n} = 1'";
+    // A file that a variable names counts. Those of cargo name `zg`, to which other tests make links.
+    let line = "unset ${!NEXTEST_@} ${!CARGO_@}; \
+                zg --quiet submit --cache --param n=1-2 --shell 'test {n} = 1'";
     let job = word(by(&dev, "mal", line));
     dev.wait(&job);
 
