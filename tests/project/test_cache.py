@@ -255,6 +255,7 @@ def test_programs_and_files_outside_the_project_count(ann, cluster):
 def test_files_of_the_worker_count_if_only_a_script_names_them(ann, cluster, options):
     script = (
         'cat "/var/lib/named/ref/g 1.fa" /var/lib/named/index/* /var/lib/named/later/x; theirs\n'
+        "sync --version\n"
         "curl --version https://example.org/var/lib/named/other 1/2/2020"
     )
     ann.write({"work.sh": f"#!/bin/sh\n(\n{script}\n) > /dev/null 2>&1\n{RANDOM}\n"})
@@ -262,7 +263,7 @@ def test_files_of_the_worker_count_if_only_a_script_names_them(ann, cluster, opt
         {"main.sh": "#!/bin/sh\n. ./work.sh\n", "main.py": "import os; os.system('./work.sh')"}
     )
     ann.ok("zg run --name copier -- cp work.sh made.sh")
-    ann.profile = "PATH=/var/lib/named/bin:$PATH; "
+    ann.profile = "PATH=/var/lib/named/first:/var/lib/named/bin:$PATH; "
 
     def change(*names):
         for machine in cluster.workers:
@@ -280,11 +281,14 @@ def test_files_of_the_worker_count_if_only_a_script_names_them(ann, cluster, opt
     line = f"zg run --cache {options}"
     runs.expect(1, line)
 
-    change("other", "ref/other", "bin/other")
+    change("other", "ref/other", "bin/other", "first/other")
     for name, shown in [
         ("ref/g 1.fa", "ref/g 1.fa"),
+        ("ref/g 1.fa.fai", "ref/g 1.fa"),
         ("index/b", "index"),
         ("bin/theirs", "bin/theirs"),
+        ("first/theirs", "first/theirs"),
+        ("first/sync", "first/sync"),
         ("later/x", "later"),
     ]:
         runs.expect(0, line)
@@ -319,6 +323,22 @@ def test_a_script_names_a_file_of_the_worker_and_no_other(ann, cluster, options,
     for count, event in [(1, "true"), (0, "echo >> log"), (1, "echo >> ref/g.fa")]:
         on_workers(event)
         runs.expect(count, f"zg run --cache {options} ./read.sh")
+
+
+def test_of_hundreds_of_samples_on_the_worker_only_the_changed_ones_run(ann, cluster):
+    def on_workers(command):
+        for machine in cluster.workers:
+            machine.root.ok(f"mkdir -p /var/lib/samples; cd /var/lib/samples; {command}")
+
+    # In so large a directory, an index must still be found.
+    on_workers("touch -d @1 $(seq -f %g.bam 5000) $(seq -f %g.bam.bai 300)")
+    ann.write({"rows": "".join(f"/var/lib/samples/{number}.bam\n" for number in range(1, 301))})
+    runs = Runs(ann)
+    line = f"zg run --cache --each-line rows --shell ': {{line}}; {RANDOM}'"
+
+    runs.expect(300, line)
+    on_workers("touch -d @2 $(seq -f %g.bam.bai 20) 21.bam.csi 301.bam")
+    runs.expect(21, line)
 
 
 def test_a_file_of_the_worker_that_changes_during_a_run_is_read_again(ann, cluster):

@@ -26,6 +26,7 @@ mod results;
 pub(super) mod reuse;
 mod secrets;
 pub(super) mod stage;
+mod stamps;
 mod unconfined;
 mod view;
 pub(super) mod volumes;

@@ -1,14 +1,11 @@
 //! The programs and files of the worker's machine that a cached run names: in its command, or in a
 //! text file such as its script.
 //!
-//! They do not pass through the mount, so their sizes and times stand for their contents. Any word may
-//! be a path or a program: one too many costs at most a run.
+//! Any word may be a path or a program: one too many costs at most a run.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io::{self, Read as _};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::MetadataExt;
+use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -20,25 +17,17 @@ use wire::job::{ROOT_PATH, as_path, is_of_system, is_system_software, replace, w
 use wire::reads::{Access, Read};
 use wire::{Hash, WallTime};
 
-use super::keys::KeyHasher;
 use super::mentions::{files_in, open_unblocked, searched};
 use super::stage::{InputFile, Stager};
+use super::stamps::{SMALL_FILE_SIZE_MAX, Stamp, Stamps, VOLATILE};
 use crate::lock;
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::environment::default_search_path;
 use crate::shell::runs::isolation::Isolation;
 
-/// A directory with more entries is not compared, so its runs are not reused.
-const ENTRIES_MAX: usize = 100_000;
-/// Number of the other entries of a path's directory that are looked at.
-const SIBLINGS_MAX: usize = 2_000;
 /// A run is not reused if one of its files names more paths.
 const PATHS_PER_FILE_MAX: usize = 1_000;
-/// A file up to this size, in bytes, is searched even if the run may never have read it.
-const SMALL_FILE_SIZE_MAX: u64 = 64 << 10;
 
-/// The files in these directories have no lasting content.
-const VOLATILE: [&str; 5] = ["/proc", "/sys", "/dev", "/run", "/zg"];
 /// Each sandbox has these for itself.
 const PRIVATE: [&str; 2] = ["/tmp", "/var/tmp"];
 
@@ -48,20 +37,9 @@ const SEPARATORS: &[u8] = b" \t\n\"'`=:,;|&<>(){}@";
 /// What the runs of a job have found out about the machine.
 #[derive(Debug, Default)]
 pub(super) struct MachineMemory {
-    /// `None` = too large to compare.
-    stamps: Mutex<BTreeMap<PathBuf, Option<Stamp>>>,
+    stamps: Stamps,
     /// The paths that each file names. `None` = unknown.
     named: Mutex<BTreeMap<Hash, Option<BTreeSet<PathBuf>>>>,
-}
-
-/// Stands for the content of a file, or of all files below a directory.
-#[derive(Clone, Copy, Debug)]
-struct Stamp {
-    hash: Hash,
-    /// The latest `ctime` among them.
-    changed_at: WallTime,
-    /// True for a small file, which may name further paths.
-    is_searched: bool,
 }
 
 /// How a run sees the machine.
@@ -212,9 +190,12 @@ impl NamedPaths<'_> {
             return Some(BTreeSet::new());
         }
 
-        // A file that the user cannot read names nothing to her program either.
-        let read = || open_unblocked(path).and_then(head_of).unwrap_or_default();
-        self.named_in(stamp.hash, || self.access.as_user(read))
+        let read = || match open_unblocked(path).and_then(head_of) {
+            // A file that the user cannot read names nothing to her program either.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Some(Vec::new()),
+            head => head.ok(),
+        };
+        self.named_in(stamp.hash, || self.access.as_user(read)?)
     }
 
     /// The paths in the text that `read` returns, which is called once for each `id`.
@@ -233,13 +214,16 @@ impl NamedPaths<'_> {
     }
 
     fn stamp(&self, path: &Path) -> Option<Stamp> {
-        if let Some(known) = lock(&self.memory.stamps).get(path) {
-            return *known;
-        }
+        let stamps = &self.memory.stamps;
+        let known = stamps.known(path);
+        known.or_else(|| self.access.as_user(|| stamps.take(path))?)
+    }
 
-        let stamp = self.access.as_user(|| stamp_of(path)).flatten();
-        lock(&self.memory.stamps).insert(path.to_owned(), stamp);
-        stamp
+    /// The path if it exists, and the files that add an extension to it.
+    fn with_companions(&self, path: &Path) -> Vec<PathBuf> {
+        let mut paths = self.memory.stamps.companions_of(path);
+        paths.extend(path.exists().then(|| path.to_owned()));
+        paths
     }
 
     /// The named paths that exist on the machine.
@@ -254,9 +238,9 @@ impl NamedPaths<'_> {
         let mut paths = BTreeSet::new();
         for word in &BTreeSet::from_iter(texts.iter().flat_map(|text| words_of(text))) {
             let path = self.of_machine(as_path(before_wildcard(word)));
-            paths.extend(path.iter().flat_map(|path| with_prefix(path)));
+            paths.extend(path.iter().flat_map(|path| self.with_companions(path)));
             if !word.contains(&b'/') {
-                paths.extend(self.program_named(word));
+                paths.extend(self.tried_for(word).pop().filter(|it| it.is_file()));
             }
         }
         paths
@@ -279,7 +263,7 @@ impl NamedPaths<'_> {
         }
 
         let mut paths = self.programs_in_text(text);
-        paths.extend(named.iter().flat_map(|path| with_prefix(path)));
+        paths.extend(named.iter().flat_map(|path| self.with_companions(path)));
         paths.extend(named);
         paths.retain(|path| !is_of_system(path));
         Some(paths)
@@ -287,7 +271,7 @@ impl NamedPaths<'_> {
 
     fn paths_in_text(&self, text: &[u8]) -> BTreeSet<PathBuf> {
         // Most slashes are in URLs, dates and formulas. Only few lines are split into words.
-        let tops = names_in(Path::new("/"));
+        let tops = self.memory.stamps.names_in(Path::new("/"));
         let may_have_path = |line: &&[u8]| {
             let is_top = |part: &[u8]| tops.iter().any(|top| part.starts_with(top));
             let is_absolute = line.split(|byte| *byte == b'/').skip(1).any(is_top);
@@ -324,19 +308,18 @@ impl NamedPaths<'_> {
         is_meant.then(|| path.to_owned())
     }
 
-    /// The words of a text that `PATH` finds on the machine, outside its operating system.
+    /// For the words of a text that are programs, the paths that `PATH` tries. A missing one counts
+    /// because a program may appear there.
     fn programs_in_text(&self, text: &[u8]) -> BTreeSet<PathBuf> {
-        let mut names = BTreeSet::new();
-        for directory in self.search_path() {
-            let directory = self.of_machine(&directory).filter(|it| !is_of_system(it));
-            names.extend(directory.iter().flat_map(|it| names_in(it)));
-        }
+        let directories = self.search_path();
+        let listings = directories.iter().filter_map(|it| self.of_machine(it));
+        let listings = Vec::from_iter(listings.map(|it| self.memory.stamps.names_in(&it)));
 
         let words = text.split(|byte| SEPARATORS.contains(byte));
-        let named = BTreeSet::from_iter(words.filter(|word| names.contains(*word)));
-        named
+        let is_program = |word: &&[u8]| listings.iter().any(|names| names.contains(*word));
+        BTreeSet::from_iter(words.filter(is_program))
             .iter()
-            .filter_map(|name| self.program_named(name))
+            .flat_map(|name| self.tried_for(name))
             .collect()
     }
 
@@ -376,21 +359,23 @@ impl NamedPaths<'_> {
             .collect()
     }
 
-    /// The first file with this name in `PATH`, unless that is one of the view.
-    fn program_named(&self, name: &[u8]) -> Option<PathBuf> {
+    /// The paths of the machine that `PATH` tries for a name, up to the first file there or in the view.
+    fn tried_for(&self, name: &[u8]) -> Vec<PathBuf> {
+        let mut tried = Vec::new();
         for directory in self.search_path() {
             let path = directory.join(as_path(name));
-            if let Some(path) = self.of_machine(&path).filter(|it| it.is_file()) {
-                return Some(path);
+            tried.extend(self.of_machine(&path).filter(|it| !it.is_dir()));
+            if tried.last().is_some_and(|it| it.is_file()) {
+                break;
             }
 
             let view = self.run.staged.view.as_ref();
             let found = view.map(|it| it.view.find(&it.resolve(&path)));
             if matches!(found, Some(Found::Node(_))) && self.access.isolation.is_confined() {
-                return None;
+                break;
             }
         }
-        None
+        tried
     }
 
     /// `None` if the path leads to the job's own files.
@@ -445,11 +430,6 @@ fn head_of(content: impl io::Read) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-fn names_in(directory: &Path) -> Vec<Vec<u8>> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.map(|it| it.file_name().into_vec()).collect()
-}
-
 /// The parts of an argument or a line that may be paths.
 fn words_of(text: &[u8]) -> Vec<Vec<u8>> {
     let unescaped = replace(text, b"\\ ", b"\0");
@@ -478,19 +458,6 @@ fn words_of(text: &[u8]) -> Vec<Vec<u8>> {
     words
 }
 
-/// The path if it exists, and the files whose names add an extension to it. Programs find an index
-/// such as `genome.fa.fai` or `genome.1.bt2` in that way.
-fn with_prefix(path: &Path) -> Vec<PathBuf> {
-    let prefix = [path.as_os_str().as_bytes(), b"."].concat();
-    let siblings = path.parent().into_iter().flat_map(fs::read_dir).flatten();
-
-    let siblings = siblings.flatten().take(SIBLINGS_MAX).map(|it| it.path());
-    let mut paths = Vec::from_iter(siblings);
-    paths.retain(|it| it.as_os_str().as_bytes().starts_with(&prefix));
-    paths.extend(path.exists().then(|| path.to_owned()));
-    paths
-}
-
 /// For a pattern, the directory that the shell would list.
 fn before_wildcard(word: &[u8]) -> &[u8] {
     let Some(wildcard) = word.iter().position(|byte| b"*?[{$".contains(byte)) else {
@@ -504,46 +471,4 @@ fn before_wildcard(word: &[u8]) -> &[u8] {
         .iter()
         .any(|byte| b";&|".contains(byte));
     if is_one_name { &word[..slash] } else { b"" }
-}
-
-/// Hashes the real path, size and time of a file, or of all files below a directory.
-fn stamp_of(top: &Path) -> Option<Stamp> {
-    let mut key = KeyHasher::default();
-    let mut changed_at = WallTime(0);
-    let is_small = top
-        .metadata()
-        .is_ok_and(|it| it.is_file() && it.len() <= SMALL_FILE_SIZE_MAX);
-    let mut visited = BTreeSet::new();
-    let mut open = vec![top.to_owned()];
-
-    for _ in 0..ENTRIES_MAX {
-        let Some(path) = open.pop() else {
-            return Some(Stamp {
-                hash: key.finish(),
-                changed_at,
-                is_searched: is_small && !is_of_system(top),
-            });
-        };
-        key.add("path", &[path.as_os_str().as_bytes()]);
-
-        let real = path.canonicalize().unwrap_or_default();
-        let is_volatile = VOLATILE.iter().any(|it| real.starts_with(it));
-        let Some(Ok(found)) = Some(&real).filter(|_| !is_volatile).map(fs::metadata) else {
-            continue;
-        };
-
-        let ctime_us = found.ctime().saturating_mul(1_000_000) + found.ctime_nsec() / 1_000;
-        changed_at = changed_at.max(WallTime(ctime_us.max(0) as u64));
-
-        if found.is_file() {
-            let stamp = format!("{} {}.{}", found.len(), found.mtime(), found.mtime_nsec());
-            key.add("file", &[real.as_os_str().as_bytes(), stamp.as_bytes()]);
-        } else if found.is_dir() && visited.insert((found.dev(), found.ino())) {
-            // An empty directory differs from a missing one.
-            key.add("directory", &[]);
-            let entries = fs::read_dir(&path).into_iter().flatten().flatten();
-            open.extend(entries.map(|it| it.path()).collect::<BTreeSet<_>>());
-        }
-    }
-    None
 }

@@ -1,0 +1,137 @@
+//! What the paths of the worker's machine have, as far as cached runs can compare it.
+//!
+//! These files do not pass through the mount, so their sizes and times stand for their contents.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use wire::job::{as_path, is_of_system};
+use wire::{Hash, WallTime};
+
+use super::keys::KeyHasher;
+use crate::lock;
+
+/// A directory with more entries is not compared, so its runs are not reused.
+const ENTRIES_MAX: usize = 100_000;
+/// A file up to this size, in bytes, is searched even if the run may never have read it.
+pub(super) const SMALL_FILE_SIZE_MAX: u64 = 64 << 10;
+
+/// The files in these directories have no lasting content.
+pub(super) const VOLATILE: [&str; 5] = ["/proc", "/sys", "/dev", "/run", "/zg"];
+
+/// The entries of a directory.
+type Names = Arc<BTreeSet<Vec<u8>>>;
+
+/// Stands for the content of a file, or of all files below a directory.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stamp {
+    pub(super) hash: Hash,
+    /// The latest `ctime` among them.
+    pub(super) changed_at: WallTime,
+    /// True for a small file, which may name further paths.
+    pub(super) is_searched: bool,
+}
+
+/// Looks at each path once for a job. The caller must have the rights of the job's user.
+#[derive(Debug, Default)]
+pub(super) struct Stamps {
+    /// `None` = too large to compare.
+    stamps: Mutex<BTreeMap<PathBuf, Option<Stamp>>>,
+    listings: Mutex<BTreeMap<PathBuf, Names>>,
+}
+
+impl Stamps {
+    /// The stamp that `take` has given before. It needs no rights.
+    pub(super) fn known(&self, path: &Path) -> Option<Stamp> {
+        *lock(&self.stamps).get(path)?
+    }
+
+    /// `None` if the path has too many files to compare.
+    pub(super) fn take(&self, path: &Path) -> Option<Stamp> {
+        if let Some(known) = lock(&self.stamps).get(path) {
+            return *known;
+        }
+
+        let companions = (!is_of_system(path)).then(|| self.companions_of(path));
+        let stamp = stamp_of(path, &companions.unwrap_or_default());
+        lock(&self.stamps).insert(path.to_owned(), stamp);
+        stamp
+    }
+
+    /// The files whose names add an extension to a path. Programs find an index such as
+    /// `genome.fa.fai` or `genome.1.bt2` in that way.
+    pub(super) fn companions_of(&self, path: &Path) -> Vec<PathBuf> {
+        let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
+            return Vec::new();
+        };
+        let prefix = [name.as_bytes(), b"."].concat();
+
+        self.names_in(directory)
+            .range(prefix.clone()..)
+            .take_while(|name| name.starts_with(&prefix))
+            .map(|name| directory.join(as_path(name)))
+            .collect()
+    }
+
+    pub(super) fn names_in(&self, directory: &Path) -> Names {
+        if let Some(known) = lock(&self.listings).get(directory) {
+            return known.clone();
+        }
+
+        let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+        let names = Names::new(entries.map(|it| it.file_name().into_vec()).collect());
+        lock(&self.listings).insert(directory.to_owned(), names.clone());
+        names
+    }
+}
+
+/// Hashes the real path, size and time of a file, or of all files below a directory. Of its `companions`
+/// only the names count, so that a new one is a change.
+fn stamp_of(top: &Path, companions: &[PathBuf]) -> Option<Stamp> {
+    let mut key = KeyHasher::default();
+    for companion in companions {
+        key.add("companion", &[companion.as_os_str().as_bytes()]);
+    }
+
+    let mut changed_at = WallTime(0);
+    let is_small = top
+        .metadata()
+        .is_ok_and(|it| it.is_file() && it.len() <= SMALL_FILE_SIZE_MAX);
+    let mut visited = BTreeSet::new();
+    let mut open = vec![top.to_owned()];
+
+    for _ in 0..ENTRIES_MAX {
+        let Some(path) = open.pop() else {
+            return Some(Stamp {
+                hash: key.finish(),
+                changed_at,
+                is_searched: is_small && !is_of_system(top),
+            });
+        };
+        key.add("path", &[path.as_os_str().as_bytes()]);
+
+        let real = path.canonicalize().unwrap_or_default();
+        let is_volatile = VOLATILE.iter().any(|it| real.starts_with(it));
+        let Some(Ok(found)) = Some(&real).filter(|_| !is_volatile).map(fs::metadata) else {
+            continue;
+        };
+
+        let ctime_us = found.ctime().saturating_mul(1_000_000) + found.ctime_nsec() / 1_000;
+        changed_at = changed_at.max(WallTime(ctime_us.max(0) as u64));
+
+        if found.is_file() {
+            let stamp = format!("{} {}.{}", found.len(), found.mtime(), found.mtime_nsec());
+            key.add("file", &[real.as_os_str().as_bytes(), stamp.as_bytes()]);
+        } else if found.is_dir() && visited.insert((found.dev(), found.ino())) {
+            // An empty directory differs from a missing one.
+            key.add("directory", &[]);
+            let entries = fs::read_dir(&path).into_iter().flatten().flatten();
+            open.extend(entries.map(|it| it.path()).collect::<BTreeSet<_>>());
+        }
+    }
+    None
+}
