@@ -1,6 +1,6 @@
 //! `cargo xtask release`: records the current commit as a release, in `tests/releases/VERSION`.
 
-use crate::{Result, cluster, command, execute, output, output_of, read, root, target, write};
+use crate::{Result, cargo, cluster, execute, output, output_of, read, root, target, write};
 use serde_json::json;
 use std::process::Command;
 
@@ -31,18 +31,8 @@ pub(crate) fn release() -> Result {
     std::fs::create_dir(&folder)
         .map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
     let record = || {
-        let mut tests = command(
-            "cargo",
-            &[
-                "nextest",
-                "run",
-                "--locked",
-                "--workspace",
-                "--filterset",
-                TESTS,
-            ],
-        );
-        execute(tests.env("RECORD_RELEASE", &folder))?;
+        let mut tests = cargo("nextest run --locked --workspace --filterset");
+        execute(tests.arg(TESTS).env("RECORD_RELEASE", &folder))?;
         let build =
             output_of(Command::new(target()?.join("debug/zg")).args(["master", "--build"]))?;
         let commit = output("git", &["rev-parse", "HEAD"])?;
