@@ -255,7 +255,6 @@ def test_programs_and_files_outside_the_project_count(ann, cluster):
 def test_files_of_the_worker_count_if_only_a_script_names_them(ann, cluster, options):
     script = (
         'cat "/var/lib/named/ref/g 1.fa" /var/lib/named/index/* /var/lib/named/later/x; theirs\n'
-        "sync --version\n"
         "curl --version https://example.org/var/lib/named/other 1/2/2020"
     )
     ann.write({"work.sh": f"#!/bin/sh\n(\n{script}\n) > /dev/null 2>&1\n{RANDOM}\n"})
@@ -276,19 +275,19 @@ def test_files_of_the_worker_count_if_only_a_script_names_them(ann, cluster, opt
 
     for machine in cluster.workers:
         machine.root.ok("rm -rf /var/lib/named")
-    change("ref/g 1.fa", "index/a", "bin/theirs")
+    change("ref/g 1.fa", "index/a", "bin/theirs", "bin/other")
     runs = Runs(ann)
     line = f"zg run --cache {options}"
     runs.expect(1, line)
 
-    change("other", "ref/other", "bin/other", "first/other")
+    change("other", "ref/other", "bin/other")
     for name, shown in [
         ("ref/g 1.fa", "ref/g 1.fa"),
         ("ref/g 1.fa.fai", "ref/g 1.fa"),
+        ("ref/g 1.dict", "ref/g 1.fa"),
         ("index/b", "index"),
         ("bin/theirs", "bin/theirs"),
-        ("first/theirs", "first/theirs"),
-        ("first/sync", "first/sync"),
+        ("first/theirs", "first/*"),
         ("later/x", "later"),
     ]:
         runs.expect(0, line)
@@ -323,6 +322,29 @@ def test_a_script_names_a_file_of_the_worker_and_no_other(ann, cluster, options,
     for count, event in [(1, "true"), (0, "echo >> log"), (1, "echo >> ref/g.fa")]:
         on_workers(event)
         runs.expect(count, f"zg run --cache {options} ./read.sh")
+
+
+def test_a_script_finds_what_is_new_on_the_worker(ann, cluster):
+    def on_workers(command):
+        for machine in cluster.workers:
+            machine.root.ok(
+                f"mkdir -p /var/lib/new/bin /var/lib/new/v1; cd /var/lib/new; {command}"
+            )
+
+    on_workers("touch -d @1 v1/genome.fa; ln -s v1/genome.fa ref")
+    ann.profile = "PATH=/var/lib/new/bin:$PATH; "
+    script = "faster 2> /dev/null || echo plain; cat $(realpath /var/lib/new/ref).fai 2> /dev/null"
+    ann.write({"find.sh": f"#!/bin/sh\n{script}\ntrue\n"})
+
+    for event, expected in [
+        ("true", "plain\n"),
+        ("echo 'echo fast' > bin/faster; touch -d @1 bin/faster", "plain\n"),
+        ("chmod +x bin/faster", "fast\n"),
+        ("echo index > v1/genome.fa.fai", "fast\nindex\n"),
+        ("chmod -x bin/faster", "plain\nindex\n"),
+    ]:
+        on_workers(event)
+        ann.ok("zg run --cache -- ./find.sh", expected)
 
 
 def test_of_hundreds_of_samples_on_the_worker_only_the_changed_ones_run(ann, cluster):
@@ -518,6 +540,7 @@ def test_a_link_on_the_worker_counts_by_its_target(ann, cluster):
 
 
 def test_numbers_are_in_the_key_of_a_row_only_if_they_are_used(ann):
+    ann.profile = "PATH=/var/lib/unused/bin:$PATH; "
     runs = Runs(ann)
     for count, array in [(3, "1-3"), (0, "1-3"), (1, "1-4"), (1, "2-5")]:
         runs.expect(count, f"zg run --cache --array {array} --shell ': numbers; {RANDOM}'")

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Cursor, Read, Seek, SeekFrom};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::{Mutex, OnceLock};
 
@@ -20,6 +20,7 @@ use wire::tree::Tree;
 use super::layout::part_of;
 use super::named_paths::MachineAccess;
 use super::stage::{InputFile, Stager};
+use super::stamps::is_executable;
 use crate::lock;
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::supply::InputError;
@@ -274,7 +275,7 @@ fn mentions_in_program(path: &Path, shown: &[u8]) -> Mentions {
     };
     let searched = SearchedFile {
         path: path.as_os_str().as_bytes(),
-        is_executable: metadata.mode() & 0o111 != 0,
+        is_executable: is_executable(&metadata),
     };
     if !searched.is_program() {
         return Mentions::new();

@@ -19,7 +19,7 @@ use wire::{Hash, WallTime};
 
 use super::mentions::{files_in, open_unblocked, searched};
 use super::stage::{InputFile, Stager};
-use super::stamps::{SMALL_FILE_SIZE_MAX, Stamp, Stamps, VOLATILE};
+use super::stamps::{SMALL_FILE_SIZE_MAX, Stamp, Stamps, VOLATILE, is_executable, listing_of};
 use crate::lock;
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::environment::default_search_path;
@@ -219,14 +219,15 @@ impl NamedPaths<'_> {
         known.or_else(|| self.access.as_user(|| stamps.take(path))?)
     }
 
-    /// The path if it exists, and the files that add an extension to it.
-    fn with_companions(&self, path: &Path) -> Vec<PathBuf> {
+    /// The path if it exists, and its companions.
+    fn with_companions(&self, path: &Path) -> BTreeSet<PathBuf> {
         let mut paths = self.memory.stamps.companions_of(path);
         paths.extend(path.exists().then(|| path.to_owned()));
         paths
     }
 
-    /// The named paths that exist on the machine.
+    /// The named paths that exist on the machine, and the listings of its directories on `PATH`. Any
+    /// program may look there for another one, which may be installed later.
     fn find_in_command(&self) -> BTreeSet<PathBuf> {
         let spec = &self.run.job.spec;
         let mut texts = spec.command.arguments_with(&self.run.values());
@@ -235,12 +236,12 @@ impl NamedPaths<'_> {
 
         texts.extend(self.paths_in_variables(&texts));
 
-        let mut paths = BTreeSet::new();
+        let mut paths = BTreeSet::from_iter(self.program_directories().map(|it| listing_of(&it)));
         for word in &BTreeSet::from_iter(texts.iter().flat_map(|text| words_of(text))) {
             let path = self.of_machine(as_path(before_wildcard(word)));
             paths.extend(path.iter().flat_map(|path| self.with_companions(path)));
             if !word.contains(&b'/') {
-                paths.extend(self.tried_for(word).pop().filter(|it| it.is_file()));
+                paths.extend(self.programs_named(word));
             }
         }
         paths
@@ -308,19 +309,25 @@ impl NamedPaths<'_> {
         is_meant.then(|| path.to_owned())
     }
 
-    /// For the words of a text that are programs, the paths that `PATH` tries. A missing one counts
-    /// because a program may appear there.
+    /// The words of a text that `PATH` finds on the machine, outside its operating system.
     fn programs_in_text(&self, text: &[u8]) -> BTreeSet<PathBuf> {
-        let directories = self.search_path();
-        let listings = directories.iter().filter_map(|it| self.of_machine(it));
-        let listings = Vec::from_iter(listings.map(|it| self.memory.stamps.names_in(&it)));
+        let directories = self.program_directories();
+        let listings = Vec::from_iter(directories.map(|it| self.memory.stamps.names_in(&it)));
 
         let words = text.split(|byte| SEPARATORS.contains(byte));
         let is_program = |word: &&[u8]| listings.iter().any(|names| names.contains(*word));
         BTreeSet::from_iter(words.filter(is_program))
             .iter()
-            .flat_map(|name| self.tried_for(name))
+            .flat_map(|name| self.programs_named(name))
             .collect()
+    }
+
+    /// The directories of the machine on `PATH`, outside its operating system.
+    fn program_directories(&self) -> impl Iterator<Item = PathBuf> {
+        self.search_path()
+            .into_iter()
+            .filter_map(|it| self.of_machine(&it))
+            .filter(|it| !is_of_system(it))
     }
 
     fn search_path(&self) -> Vec<PathBuf> {
@@ -359,13 +366,15 @@ impl NamedPaths<'_> {
             .collect()
     }
 
-    /// The paths of the machine that `PATH` tries for a name, up to the first file there or in the view.
-    fn tried_for(&self, name: &[u8]) -> Vec<PathBuf> {
-        let mut tried = Vec::new();
+    /// The files with this name in `PATH`, up to the first that is executable or belongs to the view.
+    fn programs_named(&self, name: &[u8]) -> Vec<PathBuf> {
+        let mut files: Vec<PathBuf> = Vec::new();
         for directory in self.search_path() {
             let path = directory.join(as_path(name));
-            tried.extend(self.of_machine(&path).filter(|it| !it.is_dir()));
-            if tried.last().is_some_and(|it| it.is_file()) {
+            files.extend(self.of_machine(&path).filter(|it| it.is_file()));
+
+            let last = files.last().and_then(|it| it.metadata().ok());
+            if last.as_ref().is_some_and(is_executable) {
                 break;
             }
 
@@ -375,7 +384,7 @@ impl NamedPaths<'_> {
                 break;
             }
         }
-        tried
+        files
     }
 
     /// `None` if the path leads to the job's own files.

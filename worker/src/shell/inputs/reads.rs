@@ -19,6 +19,7 @@ use super::keys::KeyHasher;
 use super::mentions::RangeReader;
 use super::named_paths::NamedPaths;
 use super::reuse::{CacheMiss, CachedJob};
+use super::stamps::is_listing;
 use super::view::StagedView;
 use crate::listing::StoredReader;
 use crate::lock;
@@ -369,7 +370,9 @@ impl<'a> RunReads<'a> {
             let path = as_path(&read.path);
             match read.access {
                 Access::Tree => unsearched = Some(path),
-                Access::Machine if !is_system_software(path) => unsearched = Some(path),
+                Access::Machine if !is_system_software(path) && !is_listing(path) => {
+                    unsearched = Some(path);
+                }
                 Access::Machine
                 | Access::Entry
                 | Access::Attributes

@@ -23,6 +23,9 @@ pub(super) const SMALL_FILE_SIZE_MAX: u64 = 64 << 10;
 /// The files in these directories have no lasting content.
 pub(super) const VOLATILE: [&str; 5] = ["/proc", "/sys", "/dev", "/run", "/zg"];
 
+/// The last name of a path that stands for the names in a directory, without their files.
+const LISTING: &str = "*";
+
 /// The entries of a directory.
 type Names = Arc<BTreeSet<Vec<u8>>>;
 
@@ -56,25 +59,54 @@ impl Stamps {
             return *known;
         }
 
-        let companions = (!is_of_system(path)).then(|| self.companions_of(path));
-        let stamp = stamp_of(path, &companions.unwrap_or_default());
+        let stamp = match path.parent().filter(|_| is_listing(path)) {
+            Some(directory) => Some(self.stamp_of_listing(directory)),
+            None if is_of_system(path) => stamp_of(path, &BTreeSet::new()),
+            None => stamp_of(path, &self.companions_of(path)),
+        };
         lock(&self.stamps).insert(path.to_owned(), stamp);
         stamp
     }
 
-    /// The files whose names add an extension to a path. Programs find an index such as
-    /// `genome.fa.fai` or `genome.1.bt2` in that way.
-    pub(super) fn companions_of(&self, path: &Path) -> Vec<PathBuf> {
-        let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
-            return Vec::new();
+    /// The files with the name of a path, or of its target, and another extension. Programs find an
+    /// index such as `genome.fa.fai`, `genome.dict` or `genome.1.bt2` in that way.
+    pub(super) fn companions_of(&self, path: &Path) -> BTreeSet<PathBuf> {
+        let target = path.is_symlink().then(|| path.canonicalize().ok());
+        let target = target.flatten().filter(|it| !is_of_system(it));
+
+        let mut companions = self.with_same_stem(path);
+        companions.extend(target.iter().flat_map(|it| self.with_same_stem(it)));
+        companions.retain(|it| it != path && Some(it) != target.as_ref());
+        companions
+    }
+
+    fn with_same_stem(&self, path: &Path) -> BTreeSet<PathBuf> {
+        // A directory such as `tool-1.2` has no extension.
+        let stem = path.file_stem().filter(|_| path.is_file());
+        let (Some(directory), Some(stem)) = (path.parent(), stem.or(path.file_name())) else {
+            return BTreeSet::new();
         };
-        let prefix = [name.as_bytes(), b"."].concat();
+        let prefix = [stem.as_bytes(), b"."].concat();
 
         self.names_in(directory)
             .range(prefix.clone()..)
             .take_while(|name| name.starts_with(&prefix))
             .map(|name| directory.join(as_path(name)))
             .collect()
+    }
+
+    /// The names are listed before the job's first run starts, so no later change is among them.
+    fn stamp_of_listing(&self, directory: &Path) -> Stamp {
+        let mut key = KeyHasher::default();
+        for name in self.names_in(directory).iter() {
+            key.add("name", &[name]);
+        }
+
+        Stamp {
+            hash: key.finish(),
+            changed_at: WallTime(0),
+            is_searched: false,
+        }
     }
 
     pub(super) fn names_in(&self, directory: &Path) -> Names {
@@ -89,9 +121,21 @@ impl Stamps {
     }
 }
 
-/// Hashes the real path, size and time of a file, or of all files below a directory. Of its `companions`
-/// only the names count, so that a new one is a change.
-fn stamp_of(top: &Path, companions: &[PathBuf]) -> Option<Stamp> {
+pub(super) fn listing_of(directory: &Path) -> PathBuf {
+    directory.join(LISTING)
+}
+
+pub(super) fn is_listing(path: &Path) -> bool {
+    path.ends_with(LISTING)
+}
+
+pub(super) fn is_executable(file: &fs::Metadata) -> bool {
+    file.mode() & 0o111 != 0
+}
+
+/// Hashes the real path, size, time and executable bit of a file, or of all files below a directory. Of
+/// its `companions` only the names count, so that a new one is a change.
+fn stamp_of(top: &Path, companions: &BTreeSet<PathBuf>) -> Option<Stamp> {
     let mut key = KeyHasher::default();
     for companion in companions {
         key.add("companion", &[companion.as_os_str().as_bytes()]);
@@ -126,6 +170,7 @@ fn stamp_of(top: &Path, companions: &[PathBuf]) -> Option<Stamp> {
         if found.is_file() {
             let stamp = format!("{} {}.{}", found.len(), found.mtime(), found.mtime_nsec());
             key.add("file", &[real.as_os_str().as_bytes(), stamp.as_bytes()]);
+            key.add("executable", &[&[is_executable(&found).into()]]);
         } else if found.is_dir() && visited.insert((found.dev(), found.ino())) {
             // An empty directory differs from a missing one.
             key.add("directory", &[]);
