@@ -94,6 +94,11 @@ fn copy_bundle(cluster: &BenchCluster, image: &Path, to: &Path) {
         &fs::read(from.join("config.json")).expect("the container has settings"),
     )
     .expect("its settings are JSON");
+
+    // The worker shows a container its control group. The baseline has none.
+    let mounts = settings["mounts"].as_array_mut().expect("it has mounts");
+    mounts.retain(|mount| mount["source"] != json!(from.join("groups")));
+
     for slot in 0..SLOTS {
         let bundle = to.join(slot.to_string());
         fs::create_dir_all(bundle.join("root")).expect("made");
