@@ -148,10 +148,13 @@ def test_mpirun_needs_no_options(ann, library):
     expected = "".join(f"rank {rank}, sum 6, member {rank // 2}\n" for rank in range(4))
     ann.ok(f"{RUN} --cpus 2 mpirun.{library} ./sum | sort", expected)
 
-    unconnected = ann.run(f"{RUN} --on-each ./sum")
-    assert unconnected.code != 0 and not unconnected.output, unconnected
     # Our hint is part of a help text, which Open MPI 4 sometimes loses on the way to its daemon.
-    assert "--on-each" in unconnected.error or "show_help.c" in unconnected.error, unconnected
+    for _ in range(5):
+        unconnected = ann.run(f"{RUN} --on-each ./sum")
+        assert unconnected.code != 0 and not unconnected.output, unconnected
+        if "--on-each" in unconnected.error or "show_help.c" not in unconnected.error:
+            break
+    assert "--on-each" in unconnected.error, unconnected
 
 
 def test_refusals_name_their_reasons(ann):
