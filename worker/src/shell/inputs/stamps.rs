@@ -81,13 +81,21 @@ impl Stamps {
     }
 
     fn with_same_stem(&self, path: &Path) -> BTreeSet<PathBuf> {
-        // A directory such as `tool-1.2` has no extension.
-        let stem = path.file_stem().filter(|_| path.is_file());
-        let (Some(directory), Some(stem)) = (path.parent(), stem.or(path.file_name())) else {
+        let Some(directory) = path.parent() else {
             return BTreeSet::new();
         };
-        let prefix = [stem.as_bytes(), b"."].concat();
 
+        // A directory such as `tool-1.2` has no extension.
+        let stem = if path.is_file() {
+            path.file_stem()
+        } else {
+            path.file_name()
+        };
+        let Some(stem) = stem else {
+            return BTreeSet::new();
+        };
+
+        let prefix = [stem.as_bytes(), b"."].concat();
         self.names_in(directory)
             .range(prefix.clone()..)
             .take_while(|name| name.starts_with(&prefix))
