@@ -1,6 +1,5 @@
 //! `zg dev` from its first start to its end.
 
-use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt;
@@ -137,16 +136,16 @@ fn an_ordinary_user_gets_a_core_for_each_worker_and_a_clean_end_and_a_login_wins
     };
     assert!(until(|| (workers() == 2).then_some(())).is_some());
 
-    let script = "grep Cpus_allowed_list /proc/self/status; sleep 1";
-    let cpus = run(&mut own(&[
-        "run", "--input", "log", "--array", "1-2", "--", "sh", "-c", script,
-    ]))
-    .expect_success();
+    // A listed worker may not have reached the load balancer yet, so each is asked by name.
+    let script = "grep Cpus_allowed_list /proc/self/status";
+    let [first, second] = ["worker1", "worker2"].map(|worker| {
+        let arguments = [
+            "run", "--input", "log", "--node", worker, "--", "sh", "-c", script,
+        ];
+        run(&mut own(&arguments)).expect_success().text()
+    });
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    assert!(
-        cores != 2 || cpus.text().lines().collect::<BTreeSet<_>>().len() == 2,
-        "{cpus:?}"
-    );
+    assert!(cores != 2 || first != second, "both have {first}");
 
     other.zg(&["user", "add", "ann"]).expect_success();
     std::fs::write(
