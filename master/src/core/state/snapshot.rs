@@ -21,8 +21,14 @@ impl State {
     /// The bytes of the state: its record, then the ledger in its own encoding. Equal states have
     /// equal bytes.
     pub fn encode(&self) -> Vec<u8> {
-        let mut to = Writer::new();
-        to.string(&self.to_record());
+        // The record is a string. Its length is inserted in place, because a copy would double the
+        // memory that a snapshot needs.
+        let mut bytes = self.to_record();
+        let mut length = Writer::new();
+        length.varint(bytes.len() as u64);
+        bytes.splice(..0, length.bytes);
+
+        let mut to = Writer { bytes };
         // The hash detects damage that `Ledger::decode` cannot.
         let ledger = self.ledger.as_ref().map(Ledger::encode).unwrap_or_default();
         to.plain(&content::hash_bytes(&ledger)).string(&ledger);
