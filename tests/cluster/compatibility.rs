@@ -29,6 +29,23 @@ const HISTORY: &[&str] = &[
     "submit|--no-input|--after|ok:4|--array|1-3|--|true",
     "job|cancel|5.2",
     "ledger|account|issue|ann|7 ZIG",
+    "project|add|lab|--member|ann",
+    "store|add|s3://lab",
+    "submit|--no-input|--hold|--nodes|2|--wait-for-workers|--|true",
+];
+/// Later commands, whose jobs have a view of the folder `notes`.
+const HISTORY_IN_NOTES: &[&str] = &[
+    "run|--cache|--|cat|note",
+    "submit|--hold|--project|lab|--preemptible|--|cat|note",
+];
+/// The files that the commands read, by their path in the home.
+const FILES: &[(&str, &str)] = &[
+    ("word", "sesame"),
+    ("notes/note", "seen\n"),
+    (
+        ".aws/credentials",
+        "[default]\naws_access_key_id=worthless\naws_secret_access_key=worthless\n",
+    ),
 ];
 /// The commands whose answers are recorded.
 const QUESTIONS: &[&str] = &[
@@ -38,11 +55,16 @@ const QUESTIONS: &[&str] = &[
     "job info 3",
     "job info 4",
     "job info 5",
+    "job info 6",
+    "job info 7",
+    "job info 8",
     "chunk list 1",
     "chunk list 3",
     "chunk list 5",
     "job ls 1",
     "secret list",
+    "store list",
+    "project list",
     "cluster pool",
     "ledger statement ann",
 ];
@@ -82,6 +104,21 @@ fn start_worker(me: &Operator, name: &str) -> Process {
     )
 }
 
+fn run_history(me: &Operator, history: &[&str], directory: &Path) {
+    for line in history {
+        let (first, rest) = line.split_once('|').expect("several words");
+        // Jobs keep their environment, and that of this test must not become part of a release.
+        let mut command = me.command(first);
+        command
+            .current_dir(directory)
+            .env_clear()
+            .env("HOME", me.home())
+            .env("PATH", PATH)
+            .env("XDG_RUNTIME_DIR", "/nonexistent");
+        run(command.args(rest.split('|'))).expect_success();
+    }
+}
+
 fn record(folder: &Path) {
     let me = Operator::new();
     let _server = me.start("a", "server init --dir a --name first --address 127.0.0.1");
@@ -89,22 +126,18 @@ fn record(folder: &Path) {
     let mut worker = start_worker(&me, "w");
     me.expect_up(4);
 
-    fs::write(me.home().join("word"), "sesame").expect("written");
+    for (name, content) in FILES {
+        let path = me.home().join(name);
+        fs::create_dir_all(path.parent().expect("it is in the home")).expect("made");
+        fs::write(path, content).expect("written");
+    }
+
     run(me
         .command("secret set WORD")
         .stdin(fs::File::open(me.home().join("word")).expect("open")))
     .expect_success();
-    for line in HISTORY {
-        let (first, rest) = line.split_once('|').expect("several words");
-        // Jobs keep their environment, and that of this test must not become part of a release.
-        let mut command = me.command(first);
-        command
-            .env_clear()
-            .env("HOME", me.home())
-            .env("PATH", PATH)
-            .env("XDG_RUNTIME_DIR", "/nonexistent");
-        run(command.args(rest.split('|'))).expect_success();
-    }
+    run_history(&me, HISTORY, me.home());
+    run_history(&me, HISTORY_IN_NOTES, &me.home().join("notes"));
 
     me.says("node drain w --wait");
     worker.stop();
@@ -160,5 +193,12 @@ fn the_clusters_of_all_releases_go_on() {
         me.says("job release 4");
         me.says("job wait 4");
         assert_eq!(me.says("job logs 4.3"), "3\nsesame\n");
+
+        // Release 0.1.0 had no views.
+        if !folder.ends_with("0.1.0") {
+            me.says("job release 8");
+            me.says("job wait 8");
+            assert_eq!(me.says("job logs 8"), "seen\n");
+        }
     }
 }
