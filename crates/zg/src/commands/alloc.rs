@@ -23,7 +23,7 @@ const START_TIME_MAX: Duration = Duration::from_secs(30);
 
 const EXAMPLES: &str = "Examples:
   zg alloc slurm --cpus 32 --mem 120G --time 4h --max 20 -- -p short
-  zg alloc kubernetes --image ziggurat:0.2.0 --cpus 8 --mem 16G --time 2h -- --namespace batch";
+  zg alloc kubernetes --image ziggurat:0.3.0-dev --cpus 8 --mem 16G --time 2h -- --namespace batch";
 
 /// Get workers from Slurm or Kubernetes whenever jobs wait
 ///
