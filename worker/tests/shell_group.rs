@@ -10,6 +10,9 @@ use wire::NodeId;
 use worker::core::RunEnd;
 
 const MIB: u64 = 1 << 20;
+/// A limit at which the kernel prefers even a tiny program to the slot process. It adds the limit
+/// to the program's size, and counts all mapped code of the slot process: 25 MiB in this build.
+const ABOVE_SLOT_PROCESS: u64 = 64 * MIB;
 
 /// A shell function that uses `$1` bytes of memory and prints that number.
 const TAKE: &str = "take() { head -c $1 /dev/zero | tail | wc -c; }";
@@ -92,7 +95,7 @@ fn the_kernel_kills_a_process_of_the_run_and_not_the_slot_process() {
         // The slot process has the program's OOM score until it is scheduled again after the start.
         let wait = "while [ $(cat /proc/$PPID/oom_score_adj) = 1000 ]; do :; done";
         let mut start = dir.script(&format!("{wait}; while :; do sleep 1000 & done"));
-        start.memory = Some(24 * MIB);
+        start.memory = Some(ABOVE_SLOT_PROCESS);
         assert_eq!(run(&mut slot, start).end, RunEnd::OutOfMemory);
     }
     // On a busy machine, killed processes may take longer to end than the slot process waits before
@@ -111,9 +114,9 @@ fn leftover_in_memory_files_do_not_kill_the_slot_process() {
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let path = format!("/dev/shm/zg-{node}");
     let mut start = dir.script(&format!(
-        "head -c 50000000 /dev/zero >{path}; exec tail -c +1 {path} | tail >{path}2"
+        "head -c 100000000 /dev/zero >{path}; exec tail -c +1 {path} | tail >{path}2"
     ));
-    start.memory = Some(32 * MIB);
+    start.memory = Some(ABOVE_SLOT_PROCESS);
     let ended = run(&mut slot, start).end;
     // The slot process itself needs memory to receive the next command.
     let long = vec![b'x'; 100_000];
