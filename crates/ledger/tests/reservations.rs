@@ -1,5 +1,8 @@
 //! Reservations: ledger spec §5.
 
+mod orders;
+mod signatures;
+
 use crate::support::*;
 use ed25519_dalek::Signer;
 use ledger::{Category, EventValue, Genesis, Kind, NextAction, ResultKey, WorkloadId, parse_gwid};
@@ -207,6 +210,22 @@ fn e45_a_reservation_passes_through_all_states() {
     assert_eq!(step(&world, 7), NextAction::Deleted);
 }
 
+/// A reservation of containers on the node, each with this many CPUs.
+fn containers(cpus: &[u32]) -> String {
+    let container = |(id, cpu): (usize, &u32)| {
+        format!(
+            r#"{{"capacity":{{"cpu":{cpu}}},"flist":"redis","node_id":"{NODE}","workload_id":{id}}}"#
+        )
+    };
+    let containers: Vec<String> = (1..).zip(cpus).map(container).collect();
+    let volumes = JSON.find(r#""volumes""#).expect("it has a volume");
+    format!(
+        r#"{}"containers":[{}]}}"#,
+        &JSON[..volumes],
+        containers.join(",")
+    )
+}
+
 /// Registers a reservation and adds all signatures that its nodes need to deploy it.
 fn deploy(world: &mut World, json: &str) -> u32 {
     let id = world.reserve(json, 41);
@@ -222,149 +241,6 @@ fn deploy(world: &mut World, json: &str) -> u32 {
     );
     assert_eq!(step(world, id), NextAction::Deploy);
     id
-}
-
-#[test]
-fn e7_r1_to_r5_signatures_match_the_specification() {
-    assert_eq!(JSON.len(), 338);
-    assert_eq!(key(41).sign(JSON.as_bytes()).to_bytes().to_vec(), hex(R1));
-    for (tid, purpose, vector) in [
-        (42, "provision", R2),
-        (43, "farmer", R3),
-        (42, "delete", R4),
-    ] {
-        assert_eq!(
-            reservation_signature(tid, 7, JSON, purpose),
-            hex(vector),
-            "{purpose}"
-        );
-    }
-    let result = key(44)
-        .sign(b"\x01deployed{\"path\":\"/vol/7-1\"}")
-        .to_bytes();
-    assert_eq!(result.to_vec(), hex(R5));
-}
-
-#[test]
-fn e46_a_signature_is_valid_for_one_purpose_reservation_and_signer() {
-    let mut world = a_world();
-    with_six(&mut world);
-    world.accept(
-        &account_of(41),
-        Kind::RegisterReservation,
-        reservation(JSON, 41),
-    );
-    assert_eq!(
-        world.submit("alice", Kind::SignProvision, sign(7, 42, &hex(R2))),
-        Err("state_invalid")
-    );
-    let wrong = Body::default().u32(7).raw(&hex(R2));
-    assert_eq!(
-        world.submit("alice", Kind::SignCustomer, wrong),
-        Err("signature_invalid")
-    );
-    assert_eq!(
-        step(&world, 7),
-        NextAction::Create,
-        "an invalid signature does not end the reservation"
-    );
-    world.accept(
-        "alice",
-        Kind::SignCustomer,
-        Body::default().u32(7).raw(&hex(R1)),
-    );
-    // The same text by another customer, and a text with two signers.
-    assert_eq!(world.reserve(JSON, 42), 8);
-    let two = JSON.replace(r#""signers":[42]"#, r#""signers":[41,42]"#);
-    assert_eq!(world.reserve(&two, 41), 9);
-    for (id, tid, code) in [
-        (8, 42, "signature_invalid"),
-        (9, 41, "signature_invalid"),
-        (7, 41, "signer_not_listed"),
-        (10, 42, "reservation_unknown"),
-    ] {
-        assert_eq!(
-            world.submit("alice", Kind::SignProvision, sign(id, tid, &hex(R2))),
-            Err(code),
-            "{tid} for {id}"
-        );
-    }
-    assert_eq!(
-        world.submit("alice", Kind::SignProvision, sign(7, 42, &hex(R3))),
-        Err("signature_invalid")
-    );
-    world.accept("alice", Kind::SignProvision, sign(7, 42, &hex(R2)));
-    // Repeating a signature is accepted in any state, and has no effect.
-    world.accept("alice", Kind::SignProvision, sign(7, 42, &hex(R2)));
-    world.accept("alice", Kind::SignFarmer, sign(7, 43, &hex(R3)));
-    // S2-F8.
-    assert_eq!(
-        world.submit("alice", Kind::SignDelete, sign(7, 42, &hex(R2))),
-        Err("signature_invalid")
-    );
-}
-
-#[test]
-fn e52_a_message_and_a_key_have_one_valid_signature() {
-    // S plus the group order satisfies the equation too. Strict verification requires S < L.
-    let group_order = hex("edd3f55c1a631258d69cf7a2def9de1400000000000000000000000000000010");
-    let mut other = hex(R1);
-    let mut carry = 0;
-    for (byte, more) in other[32..].iter_mut().zip(group_order) {
-        let sum = u16::from(*byte) + u16::from(more) + carry;
-        (*byte, carry) = (sum as u8, sum >> 8);
-    }
-    let mut world = a_world();
-    world.accept(
-        &account_of(41),
-        Kind::RegisterReservation,
-        reservation(JSON, 41),
-    );
-    assert_eq!(
-        world.submit(
-            "alice",
-            Kind::SignCustomer,
-            Body::default().u32(1).raw(&other)
-        ),
-        Err("signature_invalid")
-    );
-    world.accept(
-        "alice",
-        Kind::SignCustomer,
-        Body::default().u32(1).raw(&hex(R1)),
-    );
-}
-
-#[test]
-fn e5_each_signer_counts_once() {
-    let mut world = a_world();
-    let json = JSON.replace(
-        r#""signing_request_provision":{"quorum_min":1,"signers":[42]}"#,
-        r#""signing_request_provision":{"quorum_min":2,"signers":[11,12,13]}"#,
-    );
-    world.reserve(&json, 41);
-    assert_eq!(step(&world, 1), NextAction::Sign, "the customer has signed");
-    let by = |tid: u8| {
-        sign(
-            1,
-            tid.into(),
-            &reservation_signature(tid, 1, &json, "provision"),
-        )
-    };
-    assert_eq!(
-        world.submit("alice", Kind::SignProvision, by(14)),
-        Err("signer_not_listed")
-    );
-    // S2-F5.
-    world.accept("alice", Kind::SignProvision, by(11));
-    world.accept("alice", Kind::SignProvision, by(11));
-    assert_eq!(
-        world.submit("alice", Kind::SignProvision, sign(1, 11, &[7; 64])),
-        Err("already_signed")
-    );
-    assert_eq!(step(&world, 1), NextAction::Sign);
-    world.accept("alice", Kind::SignProvision, by(13));
-    assert_eq!(step(&world, 1), NextAction::Pay);
 }
 
 #[test]
@@ -802,150 +678,6 @@ fn e49_e50_e51_invalid_reservations_are_rejected() {
         Kind::RegisterReservation,
         reservation(&whole, 41),
     );
-}
-
-#[test]
-fn only_the_owner_signs_for_a_node_and_can_always_end_its_lease() {
-    let mut world = a_world();
-    let json = JSON.replace(":43", ":42");
-    let id = world.reserve(&json, 41);
-    assert_eq!(
-        world.submit("alice", Kind::SignFarmer, sign(id, 42, &[0; 64])),
-        Err("signer_not_listed")
-    );
-    let id = deploy(&mut world, JSON);
-    let delete = |tid: u8| {
-        sign(
-            id,
-            tid.into(),
-            &reservation_signature(tid, id, JSON, "delete"),
-        )
-    };
-    assert_eq!(
-        world.submit("alice", Kind::SignDelete, delete(41)),
-        Err("signer_not_listed"),
-        "the order names 42"
-    );
-    world.accept("alice", Kind::SignDelete, delete(43));
-    assert_eq!(step(&world, id), NextAction::Delete);
-    world.offer(&account_of(43), json!({ "to": ["alice"] }));
-    let other = reservation(&JSON.replace("demo", "other"), 41);
-    assert_eq!(
-        world.submit(&account_of(41), Kind::RegisterReservation, other),
-        Err("not_offered")
-    );
-}
-
-/// The signature of account `tid` for a step of the first reservation, which is `JSON`.
-fn sign_first(tid: u8, purpose: &str) -> Body {
-    sign(1, tid.into(), &reservation_signature(tid, 1, JSON, purpose))
-}
-
-#[test]
-fn an_order_that_its_customer_or_its_seller_has_withdrawn_is_never_deployed() {
-    for party in [41, 43] {
-        for state in [NextAction::Create, NextAction::Sign, NextAction::Pay] {
-            let mut world = a_world();
-            if state == NextAction::Create {
-                let unsigned = reservation(JSON, 41);
-                world.accept(&account_of(41), Kind::RegisterReservation, unsigned);
-            } else {
-                world.reserve(JSON, 41);
-            }
-            if state == NextAction::Pay {
-                world.accept("alice", Kind::SignProvision, sign_first(42, "provision"));
-            }
-            assert_eq!(step(&world, 1), state);
-
-            world.accept("alice", Kind::SignDelete, sign_first(party, "delete"));
-
-            let late = world.submit("alice", Kind::SignFarmer, sign_first(43, "farmer"));
-            assert_eq!(late, Err("state_invalid"));
-            assert_eq!(step(&world, 1), NextAction::Invalid);
-            assert_eq!(workloads(&world), 0);
-        }
-    }
-}
-
-#[test]
-fn no_other_account_withdraws_an_order() {
-    let mut world = a_world();
-    world.reserve(JSON, 41);
-
-    let of_stranger = world.submit("alice", Kind::SignDelete, sign_first(40, "delete"));
-    assert_eq!(of_stranger, Err("state_invalid"));
-    let forged = sign(1, 41, &reservation_signature(40, 1, JSON, "delete"));
-    assert_eq!(
-        world.submit("alice", Kind::SignDelete, forged),
-        Err("signature_invalid")
-    );
-    assert_eq!(step(&world, 1), NextAction::Sign);
-}
-
-/// A reservation of containers on the node, each with this many CPUs.
-fn containers(cpus: &[u32]) -> String {
-    let container = |(id, cpu): (usize, &u32)| {
-        format!(
-            r#"{{"capacity":{{"cpu":{cpu}}},"flist":"redis","node_id":"{NODE}","workload_id":{id}}}"#
-        )
-    };
-    let containers: Vec<String> = (1..).zip(cpus).map(container).collect();
-    let volumes = JSON.find(r#""volumes""#).expect("it has a volume");
-    format!(
-        r#"{}"containers":[{}]}}"#,
-        &JSON[..volumes],
-        containers.join(",")
-    )
-}
-
-#[test]
-fn an_order_holds_no_capacity_until_its_last_signature() {
-    let mut world = a_world();
-    let order = |world: &mut World, json: &str| {
-        world.submit(
-            &account_of(41),
-            Kind::RegisterReservation,
-            reservation(json, 41),
-        )
-    };
-    for json in [
-        containers(&[4_000]),
-        containers(&[6, 3]),
-        JSON.replace(r#""size":10"#, r#""size":201"#),
-    ] {
-        assert_eq!(order(&mut world, &json), Err("capacity_exceeded"));
-    }
-    assert_eq!(
-        order(
-            &mut world,
-            &JSON
-                .replace("1700000600", "1700604801")
-                .replace("1700003600", "1800000000")
-        ),
-        Err("expiration_invalid")
-    );
-    let whole = containers(&[8]);
-    let late = world.reserve(&whole, 41);
-    world.accept(
-        "alice",
-        Kind::SignProvision,
-        sign(
-            late,
-            42,
-            &reservation_signature(42, late, &whole, "provision"),
-        ),
-    );
-    deploy(&mut world, &containers(&[6]));
-    let last = sign(late, 43, &reservation_signature(43, late, &whole, "farmer"));
-    assert_eq!(
-        world.submit("alice", Kind::SignFarmer, last),
-        Err("capacity_exceeded")
-    );
-    assert_eq!(
-        order(&mut world, &containers(&[3])),
-        Err("capacity_exceeded")
-    );
-    assert!(order(&mut world, &containers(&[2])).is_ok());
 }
 
 #[test]
