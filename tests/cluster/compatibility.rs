@@ -1,11 +1,11 @@
 //! This version restores the backup of every release, and then answers as that release did. It may
 //! add fields. The age of a backup does not matter, because a restored cluster deletes nothing.
 //!
-//! `cargo xtask release` sets `RECORD_RELEASE` to the folder that gets the backup and the answers
-//! of this version.
+//! A fresh record of this version is checked too. `cargo xtask release` sets `RECORD_RELEASE` to
+//! the directory that keeps it.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 
@@ -20,7 +20,7 @@ const HISTORY: &[&str] = &[
     "user|limit|ann|--cpus|3",
     "cluster|pool|matlab=2",
     "budget|set|ann|1000|cpu-hours",
-    "--cluster|ann|token|new|--for|never",
+    "--cluster|ann|token|add|--for|never",
     "run|--no-input|--name|sweep|--param|x=1-12|--tag|kind=sweep|--shell|echo {x} >out; echo {x}",
     "--cluster|ann|run|--no-input|--cache|--resource|matlab=1|--mem|64M|--|echo|ann",
     "job|share|1|ann",
@@ -156,49 +156,51 @@ fn record(folder: &Path) {
     .expect_success();
 }
 
-#[test]
-fn the_clusters_of_all_releases_go_on() {
-    if let Some(folder) = std::env::var_os("RECORD_RELEASE") {
-        record(Path::new(&folder));
+fn check(folder: &Path) {
+    let me = Operator::new();
+    fs::copy(folder.join("cluster.backup"), me.home().join("saved")).expect("copied");
+    me.says("restore saved --dir a --address 127.0.0.1");
+    let _server = me.start("a", "server run --dir a");
+    me.expect_logged("a", "-storage registered");
+    me.says("node remove --force first-storage");
+    me.says("restore --files saved");
+
+    let answers: Map<String, Value> =
+        serde_json::from_slice(&fs::read(folder.join("answers.json")).expect("read"))
+            .expect("JSON");
+    for (line, old) in &answers {
+        expect_within(
+            old,
+            &me.json(line),
+            true,
+            &format!("{folder:?}: zg {line}: "),
+        );
     }
-    let releases = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/releases"))
-        .expect("listed");
-    for folder in releases
-        .flatten()
-        .map(|entry| entry.path())
-        .filter(|path| path.is_dir())
-    {
-        let me = Operator::new();
-        fs::copy(folder.join("cluster.backup"), me.home().join("saved")).expect("copied");
-        me.says("restore saved --dir a --address 127.0.0.1");
-        let _server = me.start("a", "server run --dir a");
-        me.expect_logged("a", "-storage registered");
-        me.says("node forget --force first-storage");
-        me.says("restore --files saved");
 
-        let answers: Map<String, Value> =
-            serde_json::from_slice(&fs::read(folder.join("answers.json")).expect("read"))
-                .expect("JSON");
-        for (line, old) in &answers {
-            expect_within(
-                old,
-                &me.json(line),
-                true,
-                &format!("{folder:?}: zg {line}: "),
-            );
-        }
+    me.says("ledger audit --accept-restore");
+    let _worker = start_worker(&me, "new");
+    me.says("job release 4");
+    me.says("job wait 4");
+    assert_eq!(me.says("job logs 4.3"), "3\nsesame\n");
 
-        me.says("ledger audit --accept-restore");
-        let _worker = start_worker(&me, "new");
-        me.says("job release 4");
-        me.says("job wait 4");
-        assert_eq!(me.says("job logs 4.3"), "3\nsesame\n");
+    me.says("job release 8");
+    me.says("job wait 8");
+    assert_eq!(me.says("job logs 8"), "seen\n");
+}
 
-        // Release 0.1.0 had no views.
-        if !folder.ends_with("0.1.0") {
-            me.says("job release 8");
-            me.says("job wait 8");
-            assert_eq!(me.says("job logs 8"), "seen\n");
+#[test]
+#[ignore = "ci"]
+fn the_clusters_of_all_releases_go_on() {
+    let temporary = tempfile::tempdir().expect("created");
+    let fresh = std::env::var_os("RECORD_RELEASE").map_or(temporary.path().into(), PathBuf::from);
+    record(&fresh);
+    check(&fresh);
+
+    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/releases");
+    for entry in fs::read_dir(releases).expect("listed") {
+        let folder = entry.expect("listed").path();
+        if folder.is_dir() {
+            check(&folder);
         }
     }
 }

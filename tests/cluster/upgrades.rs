@@ -113,6 +113,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "ci"]
 fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
     let site = Site::new();
     let me = &site.0;
@@ -235,6 +236,7 @@ fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_master_needs_the_program_of_its_log() {
     let site = Site::new();
     let me = &site.0;

@@ -34,7 +34,11 @@ pub(crate) const USAGE: &str = "Options of the nemesis:
   --seed N        seed for the choice of faults [default: random]
   --out DIR       where to write the report
   --programs DIR  use the programs in DIR instead of those of the tests
-  --from COMMIT   begin with that commit, upgrade and downgrade under load, and restore a backup";
+  --from COMMIT   begin with that commit, upgrade and downgrade under load, and restore a backup;
+                  `current` switches between two builds of the current source";
+
+/// The value of `--from` that stands for the current source.
+pub(crate) const CURRENT: &str = "current";
 
 /// The longest time between the recovery of the cluster and the next fault.
 const PAUSE_MAX_MS: u64 = 3_000;

@@ -31,7 +31,7 @@ pub(crate) fn release() -> Result {
     std::fs::create_dir(&folder)
         .map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
     let record = || {
-        let mut tests = cargo("nextest run --locked --workspace --filterset");
+        let mut tests = cargo("nextest run --locked --workspace --run-ignored all --filterset");
         execute(tests.arg(TESTS).env("RECORD_RELEASE", &folder))?;
         let build =
             output_of(Command::new(target()?.join("debug/zg")).args(["master", "--build"]))?;

@@ -26,7 +26,7 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "upgrade",
-        summary: "the nemesis and waiting jobs, with upgrades from each release",
+        summary: "the nemesis, with upgrades from this source and from each release",
         run: upgrade,
     },
     Part {
@@ -144,14 +144,11 @@ fn nemesis(arguments: &[&str]) -> Result {
 }
 
 fn upgrade(arguments: &[&str]) -> Result {
+    nemesis(&[&["--from", nemesis::CURRENT], arguments].concat())?;
     for commit in release::commits()? {
         nemesis(&[&["--from", &commit], arguments].concat())?;
     }
-
-    setup::for_clusters()?;
-    let python = setup::pytest()?;
-    test::build()?;
-    execute(pytest(&python)?.args(["-m", "upgrade"]))
+    Ok(())
 }
 
 fn fuzz(arguments: &[&str]) -> Result {

@@ -30,8 +30,6 @@ mod job_change;
 mod job_end;
 mod job_settings;
 mod journal;
-#[cfg(test)]
-mod layout_tests;
 mod leaps;
 mod leases;
 mod ledger;

@@ -1,5 +1,5 @@
 //! This version reads the messages of every release, as `tests/releases/VERSION/messages.json` has
-//! recorded them.
+//! recorded them, and those of a fresh record.
 //!
 //! `cargo xtask release` sets `RECORD_RELEASE` to the folder that gets those of this version.
 
@@ -15,9 +15,6 @@ use wire::{KINDS, Kind, KindRow, Message, Reader, Record, hex, parse_hex};
 
 /// Masters of different builds exchange these, so they cannot even grow.
 const FROZEN: [Kind; 1] = [Kind::RaftMessage];
-
-/// Streams have replaced these, which were never stored. Their numbers stay unused.
-const RETIRED: [&str; 2] = ["session_request", "session_reply"];
 
 fn layout(row: &KindRow) -> Value {
     let fields: Vec<String> = row
@@ -49,54 +46,70 @@ fn reading(frame: &[u8]) -> Option<String> {
     Some(format!("{}: {body}", message.kind().name()))
 }
 
+/// The content of `messages.json` for this version.
+fn record() -> Value {
+    let layouts: Vec<Value> = KINDS.iter().map(layout).collect();
+    let samples: Vec<Value> = sample::frames()
+        .iter()
+        .map(|frame| json!([reading(frame), hex(frame)]))
+        .collect();
+    json!({ "layouts": layouts, "samples": samples })
+}
+
+fn check(recorded: &Value) {
+    for old in recorded["layouts"].as_array().expect("a list") {
+        let row = KINDS.iter().find(|row| old["number"] == row.kind as u8);
+        let row = row.unwrap_or_else(|| panic!("{old} is missing"));
+
+        let mut new = layout(row);
+        if !FROZEN.contains(&row.kind) {
+            new["fields"]
+                .as_array_mut()
+                .expect("a list")
+                .truncate(old["fields"].as_array().expect("a list").len());
+        }
+        assert_eq!(new, *old, "fields may only be appended");
+    }
+
+    for sample in recorded["samples"].as_array().expect("a list") {
+        let frame = parse_hex(sample[1].as_str().expect("text")).expect("hex");
+        assert_eq!(json!(reading(&frame)), sample[0], "{sample} is misread");
+    }
+}
+
 #[test]
 fn the_messages_of_all_releases_are_readable() {
+    let fresh = record();
+    check(&fresh);
     if let Some(folder) = std::env::var_os("RECORD_RELEASE") {
-        let samples: Vec<Value> = sample::frames()
-            .iter()
-            .map(|frame| json!([reading(frame), hex(frame)]))
-            .collect();
-        let recorded =
-            json!({ "layouts": KINDS.iter().map(layout).collect::<Vec<_>>(), "samples": samples });
-        fs::write(
-            Path::new(&folder).join("messages.json"),
-            format!("{recorded:#}\n"),
-        )
-        .expect("written");
+        let path = Path::new(&folder).join("messages.json");
+        fs::write(path, format!("{fresh:#}\n")).expect("written");
     }
-    let releases = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/releases"))
-        .expect("listed");
-    for folder in releases
-        .flatten()
-        .map(|entry| entry.path())
-        .filter(|path| path.is_dir())
-    {
-        let recorded: Value =
-            serde_json::from_slice(&fs::read(folder.join("messages.json")).expect("read"))
-                .expect("JSON");
-        for old in recorded["layouts"].as_array().expect("a list") {
-            let row = KINDS.iter().find(|row| old["number"] == row.kind as u8);
-            if RETIRED.iter().any(|name| old["name"] == *name) {
-                assert!(row.is_none(), "{folder:?}: the number of {old} is used");
-                continue;
-            }
 
-            let row = row.unwrap_or_else(|| panic!("{folder:?}: {old} is missing"));
-            let mut new = layout(row);
-            if !FROZEN.contains(&row.kind) {
-                new["fields"]
-                    .as_array_mut()
-                    .expect("a list")
-                    .truncate(old["fields"].as_array().expect("a list").len());
-            }
-            assert_eq!(new, *old, "{folder:?}: fields may only be appended");
-        }
-        for sample in recorded["samples"].as_array().expect("a list") {
-            let frame = parse_hex(sample[1].as_str().expect("text")).expect("hex");
-            let read_as = sample[0].as_str().unwrap_or_default();
-            if !RETIRED.iter().any(|name| read_as.starts_with(name)) {
-                assert_eq!(json!(reading(&frame)), sample[0], "{folder:?}: {sample}");
-            }
+    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/releases");
+    for entry in fs::read_dir(releases).expect("listed") {
+        let folder = entry.expect("listed").path();
+        if folder.is_dir() {
+            eprintln!("checking {}", folder.display());
+            let text = fs::read(folder.join("messages.json")).expect("read");
+            check(&serde_json::from_slice(&text).expect("JSON"));
         }
     }
+}
+
+#[test]
+#[should_panic(expected = "fields may only be appended")]
+fn a_removed_field_is_detected() {
+    let mut recorded = record();
+    let fields = recorded["layouts"][0]["fields"].as_array_mut();
+    fields.expect("a list").push(json!("removed 999+1"));
+    check(&recorded);
+}
+
+#[test]
+#[should_panic(expected = "is misread")]
+fn an_unreadable_message_is_detected() {
+    let mut recorded = record();
+    recorded["samples"][0][1] = json!("00");
+    check(&recorded);
 }

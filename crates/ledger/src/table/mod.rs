@@ -9,8 +9,6 @@ pub(crate) mod agreement;
 pub(crate) mod earnings;
 pub(crate) mod id;
 pub(crate) mod jobs;
-#[cfg(test)]
-mod layout_tests;
 pub(crate) mod lease;
 pub(crate) mod market;
 pub(crate) mod registry;

@@ -1,7 +1,8 @@
 //! What `--from` adds: switches between an earlier build and this one, and a restore at the end.
 
+use super::CURRENT;
 use super::machines::{self, LOAD_BALANCERS, MASTERS, Machines, STORAGES, WORKERS};
-use crate::{Result, cargo, execute, output, output_of, read, shell, target, write};
+use crate::{Result, cargo, execute, output, output_of, shell, target};
 use fastrand::Rng;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -15,27 +16,31 @@ const COMPARED_JOBS: usize = 20;
 pub(super) struct Builds(pub(super) [PathBuf; 2]);
 
 impl Builds {
-    /// Builds the `zg` of a commit. The cluster begins with it.
-    pub(super) fn prepare(commit: &str, programs: &Path) -> Result<Builds> {
-        let commit = output(
-            "git",
-            &["rev-parse", "--verify", &format!("{commit}^{{commit}}")],
-        )?;
-        let folder = target()?.join("earlier").join(commit.trim());
-        let (old, new) = (folder.join("target/debug/zg"), folder.join("new"));
-        let text = |path: &Path| path.to_string_lossy().into_owned();
+    /// The cluster begins with the `zg` of `from`, which is a commit or `CURRENT`.
+    pub(super) fn prepare(from: &str, programs: &Path) -> Result<Builds> {
+        let folder = target()?.join("earlier");
+        let copy = |name: &str| {
+            let script = r#"mkdir -p "$2"; cp --remove-destination "$1/zg" "$2/$3""#;
+            shell(
+                script,
+                &[&programs.to_string_lossy(), &folder.to_string_lossy(), name],
+            )
+            .map(|()| folder.join(name))
+        };
 
-        let extract = r#"mkdir -p "$1"; cd "$1"; cp -f "$3/zg" new
-            [ ! -d source ] || exit 0
-            mkdir -p partial; git -C "$OLDPWD" archive "$2" | tar -x -C partial; mv partial source"#;
-        shell(extract, &[&text(&folder), commit.trim(), &text(programs)])?;
-        let mut build = cargo("build --locked --package zg --target-dir ../target");
-        execute(build.current_dir(folder.join("source")))?;
+        let new = copy("new")?;
+        let old = if from == CURRENT {
+            copy("old")?
+        } else {
+            build_commit(from, &folder)?
+        };
+
+        // A suffix makes another build of the same source, without compiling it again.
         if build_of(&old)? == build_of(&new)? {
-            println!(
-                "The masters have not changed since that commit, so this build gets a suffix."
-            );
-            shell(r#"printf '\nbuild suffix: new' >>"$1""#, &[&text(&new)])?;
+            shell(
+                r#"printf '\nbuild suffix: new' >>"$1""#,
+                &[&new.to_string_lossy()],
+            )?;
         }
         Ok(Builds([old, new]))
     }
@@ -67,7 +72,6 @@ impl Builds {
             .try_for_each(|name| restart(machines, name))?;
         for name in WORKERS {
             machines::install(name, program)?;
-            switch_settings(name)?;
         }
         machines
             .json(&["node", "restart", "--all", "--wait"])
@@ -75,18 +79,22 @@ impl Builds {
     }
 }
 
-/// Adds the setting that the root jobs of 0.1.0 need after an upgrade, or removes it again for a
-/// downgrade, because 0.1.0 does not know it.
-fn switch_settings(worker: &str) -> Result {
-    const ADDED: &str = "allow_root = true # added at the upgrade\n";
+/// Builds the `zg` of a commit below `parent`, and returns its path.
+fn build_commit(commit: &str, parent: &Path) -> Result<PathBuf> {
+    let commit = output(
+        "git",
+        &["rev-parse", "--verify", &format!("{commit}^{{commit}}")],
+    )?;
+    let folder = parent.join(commit.trim());
 
-    let path = machines::dir().join(worker).join("settings.toml");
-    let settings = read(&path)?;
-    match settings.strip_prefix(ADDED) {
-        Some(earlier) => write(&path, earlier),
-        None if settings.contains("allow_root") => Ok(()),
-        None => write(&path, format!("{ADDED}{settings}")),
-    }
+    let extract = r#"mkdir -p "$1"; cd "$1"
+        [ ! -d source ] || exit 0
+        mkdir -p partial; git -C "$OLDPWD" archive "$2" | tar -x -C partial; mv partial source"#;
+    shell(extract, &[&folder.to_string_lossy(), commit.trim()])?;
+
+    let mut build = cargo("build --locked --package zg --target-dir ../target");
+    execute(build.current_dir(folder.join("source")))?;
+    Ok(folder.join("target/debug/zg"))
 }
 
 fn build_of(program: &Path) -> Result<String> {
