@@ -1,7 +1,7 @@
 //! What do a view and `--cache` cost a job that is repeated?
 //!
 //! Both sides run the same command in a project of many small files, which is stored already. The
-//! baseline has no view, and gets the project as a plain input, as jobs of release 0.1 did. The
+//! baseline has no view, and gets the project as a plain input. The
 //! baseline of `--cache` is the same job without it.
 
 use std::fs;

@@ -797,21 +797,3 @@ fn an_account_cannot_end_the_sessions_of_another() {
             .contains(7)
     );
 }
-
-#[test]
-fn an_account_cannot_redirect_programs_to_its_own_gateway() {
-    let mut master = ann_and_bob();
-    let add = |url: &str| change_access(AccessChange::AddGateway { url: url.into() });
-    assert!(master.receives_from(BOB, add("https://bob.example"))[0].contains("operator"));
-    for url in [
-        "https://a.example",
-        "https://b.example",
-        "https://a.example",
-    ] {
-        master.receives_from(OPERATOR, add(url));
-    }
-    let status = master
-        .asks_as(ANN, Role::Client, wire::query::GetStatus)
-        .expect("everybody may ask");
-    assert_eq!(status.gateways, ["https://a.example", "https://b.example"]);
-}

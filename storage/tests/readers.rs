@@ -2,7 +2,7 @@
 
 use content::hash_bytes;
 use wire::limit::WHOLE_FILE_SIZE_MAX;
-use wire::query::FileVerdicts;
+use wire::query::KeyRights;
 use wire::record::AdmittedKey;
 use wire::{
     Answer, ClientKey, Duration, FileId, FileRequest, FixedPart, HaveRequest, LeaderHeartbeat,
@@ -26,7 +26,7 @@ fn read() -> Vec<u8> {
     .frame(CLIENT, &[])
 }
 
-/// Delivers the answer to the query with this request number, as a master of 0.1.0 sends it.
+/// Delivers the answer to the query with this request number.
 fn answer(node: &mut Scenario, request: u64, are_allowed: &[bool]) -> Vec<String> {
     let fixed = Answer {
         request,
@@ -36,8 +36,9 @@ fn answer(node: &mut Scenario, request: u64, are_allowed: &[bool]) -> Vec<String
         M1,
         &fixed.frame(
             MASTER,
-            &FileVerdicts {
+            &KeyRights {
                 are_allowed: are_allowed.into(),
+                room: None,
             }
             .to_record(),
         ),

@@ -147,11 +147,7 @@ fn a_worker_without_a_chunk_gets_no_value() {
             range: wire::ChunkRange::new(0, 1),
             mac: [0; 16],
         };
-        let answer = connection.ask(&GetJobSecrets {
-            job,
-            proof,
-            wants_digest: true,
-        });
+        let answer = connection.ask(&GetJobSecrets { job, proof });
         assert!(
             !matches!(answer, Ok(SecretsAnswer::Values { .. })),
             "{answer:?}"

@@ -112,14 +112,8 @@ def check_units(root, inside):
     assert len(root.nodes("worker")) == 2
     root.ok("loginctl enable-linger ann")
 
-    # A unit of 0.1.0 has no host in its name, and is replaced.
     unit = f"ziggurat-worker-{ann.ok('uname -n').strip().split('.')[0]}"
-    ann.ok(
-        f"systemctl --user disable --now {unit}; cd ~/.config/systemd/user; "
-        f"mv {unit}.service ziggurat-worker.service; systemctl --user enable --now ziggurat-worker"
-    )
     ann.ok(join)
-    assert ann.run("systemctl --user is-active ziggurat-worker").code != 0
     assert ann.ok(f"systemctl --user is-active {unit}") == "active\n"
 
     assert root.ok("zg run --node hers -- id -u") == "1000\n"

@@ -173,54 +173,51 @@ pub enum AccessChange {
         account: AccountId,
         user: Option<NamedUser>,
     },
-    /// Records the address of a gateway. Only gateways of 0.1.0 send it.
-    #[bilrost(tag(7), message)]
-    AddGateway { url: String },
     /// Changes the limits of accounts, or the pools of the cluster.
-    #[bilrost(tag(8), message)]
+    #[bilrost(tag(7), message)]
     SetQuotas { changes: Vec<QuotaChange> },
     /// Records or renews the plan of an allocator of the sender's account.
-    #[bilrost(9)]
+    #[bilrost(8)]
     SetAllocator(AllocatorPlan),
     /// Removes the plan of an allocator of the sender's account.
-    #[bilrost(tag(10), message)]
+    #[bilrost(tag(9), message)]
     RemoveAllocator { name: String },
     /// Sets a secret of the sender's account. This request itself never enters the log.
-    #[bilrost(11)]
+    #[bilrost(10)]
     SetSecret(NewSecret),
-    #[bilrost(tag(12), message)]
+    #[bilrost(tag(11), message)]
     RemoveSecret { name: String },
     /// Sets a budget of an account or a project. `None` removes it.
-    #[bilrost(tag(13), message)]
+    #[bilrost(tag(12), message)]
     SetBudget {
         holder: AccountId,
         unit: BudgetUnit,
         budget: Option<Budget>,
     },
-    #[bilrost(tag(14), message)]
+    #[bilrost(tag(13), message)]
     ChangeProject { name: AccountId, step: ProjectStep },
     /// Lets the cluster delete jobs and files again after a restore.
-    #[bilrost(tag(15), message)]
+    #[bilrost(tag(14), message)]
     ResumeDeletion,
     /// Records that an operator has written a backup.
-    #[bilrost(tag(16), message)]
+    #[bilrost(tag(15), message)]
     NoteBackup,
     /// Ends a session of the web page that was begun with the token of this key.
-    #[bilrost(tag(17), message)]
+    #[bilrost(tag(16), message)]
     EndPageSession { key: ClientKey, session: u64 },
     /// Grants or withdraws the rights of an operator.
-    #[bilrost(tag(18), message)]
+    #[bilrost(tag(17), message)]
     SetOperator {
         account: AccountId,
         is_operator: bool,
     },
     /// Maps the first account to the Unix user who has started the cluster, for jobs with host
     /// options. Changes nothing if its user has ever been set. Only the leader proposes this.
-    #[bilrost(19)]
+    #[bilrost(18)]
     MapStarter(NamedUser),
 }
 
-choice_record!(AccessChange, 1 - 19);
+choice_record!(AccessChange, 1 - 18);
 
 /// An invitation to create.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]

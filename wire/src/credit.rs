@@ -164,7 +164,6 @@ pub struct JobCredit {
     /// or most runs have been going for longer than `PREFETCH_TIME`.
     #[bilrost(7)]
     pub chunk_time_us: Option<u64>,
-    // Number 8 is retired.
     /// True if a chunk has succeeded here, or has been running for a minute.
     #[bilrost(9)]
     pub has_succeeded: bool,

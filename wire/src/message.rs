@@ -2,7 +2,7 @@
 //!
 //! The table is the only definition of the messages: number, senders, fields with their defaults,
 //! and body. `messages!` generates their types, and `doc/wire.md` is generated from it. Numbers are
-//! never reused; 59 and 60 are retired. Kinds 1 to 4 come from the original protocol (called "the seed" in names): their
+//! never reused. Kinds 1 to 4 come from the original protocol (called "the seed" in names): their
 //! original fields come first, and newer fields are appended.
 //!
 //! A *boot* is one run of a node's process. An *epoch* is the period in which one load balancer is
@@ -109,7 +109,7 @@ messages! {
         disk_size: u64;
         /// The worker's `health_command` has not passed, so it starts no chunks.
         is_unhealthy: bool;
-    } body "Results: `num_seals` seals (u32 first, u32 count, 16 bytes), one for each assignment that the chunks belong to; `num_files` stored files with receipts; then `num_runs` runs (see Results below). Heartbeat: the credit (only to load balancers), `num_items` chunk items, then varints for each chunk in these items: its run time so far in us, and either 0, or 1 plus the thousandths of a CPU and then the bytes of memory that it uses. The varints of the last chunks may be omitted. If none are, two more may follow for each measured chunk: its CPU time so far in us, and its peak memory."
+    } body "Results: `num_seals` seals (u32 first, u32 count, 16 bytes), one for each assignment that the chunks belong to; `num_files` stored files with receipts; then `num_runs` runs (see Results below). Heartbeat: the credit (only to load balancers), `num_items` chunk items, then varints for each chunk in these items: its run time so far in us, and either 0, or 1 plus the thousandths of a CPU that it uses, then its memory in bytes, its CPU time so far in us, and its peak memory in bytes. The varints of the last chunks may be omitted."
 
     /// Requests a file, or a range of it. The original 41-byte form is answered with the whole content in one multipart message.
     3 FileRequest "file_request" from [Master LoadBalancer Worker Storage Gateway Client] min 41 {
@@ -192,8 +192,6 @@ messages! {
         seal_key: Hash;
         /// The generation of the cluster: see `RestoreRecord`.
         generation: u64;
-        /// The masters answer `lease_request`. Those of 0.1.0 do not, so chunks run without a lease.
-        has_leases: bool;
     } body "A record with the `NodeRecord`s of all masters, load balancers and storage nodes, then the public keys that may connect. Each has: key, node uuid, u64 account, u8 role (0 = the key is revoked)."
 
     /// Lists all chunks that a worker holds. The worker sends it to a load balancer when it connects, when it sees a newer epoch, and in answer to `inventory_request`.

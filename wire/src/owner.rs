@@ -120,12 +120,6 @@ impl JobOwner {
         if self.is_for_host_options && !has_host_options {
             return self.unmapped();
         }
-
-        // Only release 0.1 accepted such a job, and it meant root. Another user could not write the
-        // files that the job has begun.
-        if has_host_options && self.user_name.is_none() && self.account.is_first() {
-            return self.mapped_to(NamedUser::root());
-        }
         self
     }
 }
@@ -210,15 +204,10 @@ mod tests {
     }
 
     #[test]
-    fn a_host_job_that_release_0_1_accepted_from_an_operator_stays_roots() {
+    fn host_options_make_no_account_root() {
         let first = JobOwner::allocated(AccountId::First, USER_ID_FIRST);
 
-        assert_eq!(first.clone().of_job(true).user_id, Some(0));
-        assert_eq!(first.clone().of_job(false), first);
-    }
-
-    #[test]
-    fn host_options_make_no_other_account_root() {
+        assert_eq!(first.clone().of_job(true), first);
         assert_eq!(ann().of_job(true), ann());
     }
 }

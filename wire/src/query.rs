@@ -263,8 +263,7 @@ pub struct KeyRights {
     /// One for each file of the query, in order.
     #[bilrost(tag(1), encoding(packed))]
     pub are_allowed: Vec<bool>,
-    /// Set if the query asks about storing, and the key's account has the limit `stored`. Masters
-    /// of 0.1.0 never set it.
+    /// Set if the query asks about storing, and the key's account has the limit `stored`.
     #[bilrost(2)]
     pub room: Option<AccountRoom>,
 }
@@ -432,9 +431,6 @@ pub struct GetJobSecrets {
     pub job: JobId,
     #[bilrost(2)]
     pub proof: AssignmentProof,
-    /// True if the answer is to have a digest, which workers of 0.1.0 cannot decode.
-    #[bilrost(3)]
-    pub wants_digest: bool,
 }
 
 /// For gateways: reads the password with which the image of a task is imported, while that import

@@ -231,7 +231,7 @@ impl OutputEntry {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OutputIndex {
     pub outputs: Vec<OutputEntry>,
-    /// Hash of standard output. `None` if an older worker wrote the index.
+    /// Hash of standard output. `None` if it was not computed.
     pub stdout: Option<Hash>,
 }
 

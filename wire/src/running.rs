@@ -2,7 +2,6 @@
 //!
 //! The body lists the running ranges, then how long each chunk has run and what it uses. It
 //! contains durations instead of start times because the clocks of two machines may differ.
-//! The totals of the measured chunks come last, where masters of 0.1 ignore them.
 
 use crate::record::{ChunkItem, RunLoad, RunTotals, records_bytes, records_of};
 use crate::{DecodeError, Duration, JobId, Reader, Writer};
@@ -26,20 +25,18 @@ pub fn encode_running(
     let mut to = Writer::new();
     to.raw(records_bytes(items));
 
-    let mut totals = Vec::new();
     for (age, load) in runs {
         to.varint(u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
-        match load {
-            Some(load) => to
-                .varint(load.cpus_milli.saturating_add(1))
-                .varint(load.memory),
-            None => to.varint(0),
+        let Some(load) = load else {
+            to.varint(0);
+            continue;
         };
-        totals.extend(load.map(|load| load.totals));
-    }
 
-    for totals in totals.into_iter().map_while(|totals| totals) {
-        to.varint(totals.cpu_us).varint(totals.memory_peak);
+        let totals = load.totals.unwrap_or_default();
+        to.varint(load.cpus_milli.saturating_add(1))
+            .varint(load.memory)
+            .varint(totals.cpu_us)
+            .varint(totals.memory_peak);
     }
     to.bytes
 }
@@ -60,17 +57,8 @@ pub fn decode_running(
             .map(move |chunk| (job, chunk, attempt))
     });
 
-    let mut totals = Reader::new(&body[size_of_val(items)..]);
-    let has_totals = items
-        .iter()
-        .flat_map(|item| item.range().chunks())
-        .all(|_| read_run(&mut totals).is_some());
-
     Ok(chunks.map_while(move |(job, chunk, attempt)| {
-        let (age, mut load) = read_run(&mut ages)?;
-        if let Some(load) = load.as_mut().filter(|_| has_totals) {
-            load.totals = read_totals(&mut totals);
-        }
+        let (age, load) = read_run(&mut ages)?;
         Some(RunningChunk {
             job,
             chunk,
@@ -88,18 +76,14 @@ fn read_run(from: &mut Reader<'_>) -> Option<(Duration, Option<RunLoad>)> {
         Some(cpus_milli) => Some(RunLoad {
             cpus_milli,
             memory: from.varint().ok()?,
-            totals: None,
+            totals: Some(RunTotals {
+                cpu_us: from.varint().ok()?,
+                memory_peak: from.varint().ok()?,
+            }),
         }),
         None => None,
     };
     Some((age, load))
-}
-
-fn read_totals(from: &mut Reader<'_>) -> Option<RunTotals> {
-    Some(RunTotals {
-        cpu_us: from.varint().ok()?,
-        memory_peak: from.varint().ok()?,
-    })
 }
 
 #[cfg(test)]

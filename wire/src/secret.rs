@@ -78,7 +78,7 @@ pub enum SecretsAnswer {
         values: SecretValues,
         /// Stands for the values of the program's secrets in a key of `--cache`. Only masters can
         /// compute it, so it does not help to guess them.
-        digest: Option<Hash>,
+        digest: Hash,
     },
     /// The worker does not hold the current attempt of this chunk.
     #[bilrost(tag(2), message)]

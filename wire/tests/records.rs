@@ -62,7 +62,6 @@ fn a_full_spec() -> JobSpec {
         is_merged: false,
     }];
     spec.inputs.uses = vec![JOB];
-    spec.inputs.prefetch = true;
 
     spec.outputs.patterns = vec![b"*".to_vec()];
     spec.outputs.save_every_ms = Some(5);
@@ -111,9 +110,9 @@ fn a_spec_keeps_its_bytes() {
     check(
         a_full_spec(),
         "05016e050501010303020924050273680101ff0504014b0156050b014308257b4348554e4b7d05027b7d05022f\
-         730401056b053205200303030303030303030303030303030303030303030303030303030303030303040905040001040205\
+         7304010569053205200303030303030303030303030303030303030303030303030303030303030303040905040001040205\
          02696e04010401040004010402051a0510040404040404040404040404040404040401050170050174051110040404040404\
-         040404040404040404040401050705012a04050401051005022f6305022f6f05022f6504010401051704f4020480fffefe02\
+         04040404040404040404050705012a04050401051005022f6305022f6f05022f6504010401051704f4020480fffefe02\
          04e0d3020506040a04070401040805110402050705020103050103040904040400051c040905140403051004040404040404\
          0404040404040404040401040605100503616e6e05096a2e736d6974682d320403",
     );
@@ -157,7 +156,6 @@ fn a_table_and_a_project_keep_their_bytes() {
             path: b"/i".to_vec(),
             version: "3".into(),
         }],
-        object_columns: Vec::new(),
         view: None,
     };
 
@@ -173,7 +171,7 @@ fn a_table_and_a_project_keep_their_bytes() {
 }
 
 #[test]
-fn a_cache_secrets_and_objects_keep_their_bytes() {
+fn a_cache_and_secrets_keep_their_bytes() {
     let mut spec = JobSpec {
         cache: Some(JobCache {
             earlier: vec![JOB],
@@ -183,7 +181,6 @@ fn a_cache_secrets_and_objects_keep_their_bytes() {
         ..JobSpec::default()
     };
     spec.command.secrets = ["S".to_owned()].into();
-    spec.project.object_columns = vec!["o".into()];
     spec.inputs.results = vec![ResultInput {
         job: JOB,
         is_same_chunk: false,
@@ -194,7 +191,7 @@ fn a_cache_secrets_and_objects_keep_their_bytes() {
     check(
         spec,
         "090501000001000903210153051915170510040404040404040404040404040404040d017404010d0704e80610b0e900050a\
-         0906050401020304080315031d016f0915051110040404040404040404040404040404040401",
+         090605040102030408031d15051110040404040404040404040404040404040401",
     );
 }
 

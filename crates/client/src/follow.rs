@@ -61,7 +61,7 @@ impl Follower {
                 Ok(Opened::Over) => Ok(LiveEvent::Over),
                 Err(error @ ClientError::NoMaster { .. }) => Err(error),
                 Err(error) if error.is_outage() => Ok(LiveEvent::Idle),
-                // Masters of 0.1.0 have no streams.
+                // Without a stream, the caller still gets the stored output.
                 Err(_) => Ok(LiveEvent::Over),
             };
         };

@@ -322,17 +322,13 @@ impl Connection {
         self.list(ListInputCounts::default())
     }
 
-    /// Returns the surveys of all workers, or of `node`. Workers and masters of 0.1.0 have none.
+    /// Returns the surveys of all workers, or of `node`.
     pub fn surveys(&mut self, node: Option<NodeId>) -> Result<Vec<NodeSurvey>, ClientError> {
         let question = ListSurveys {
             node,
             ..ListSurveys::default()
         };
-        match self.list(question) {
-            // Older masters cannot read the query.
-            Err(ClientError::Refused { .. }) => Ok(Vec::new()),
-            answer => answer,
-        }
+        self.list(question)
     }
 
     /// Returns the survey of a worker, if the leader has one.

@@ -437,30 +437,23 @@ impl Router {
         let code = ErrorCode::from_number(error.code);
         let verdict = self.connection.on_refusal(code, wire::bytes_text(detail));
 
-        // Masters of 0.1.0 cannot read the request, and so do not know its number.
-        let mut numbers = vec![error.request];
-        if error.request == 0 {
-            numbers = self.routes.keys().copied().collect();
-        }
-        for number in numbers {
-            let Some(route) = self.routes.get_mut(&number) else {
-                continue;
-            };
-            route.send_at = now + RETRY_INTERVAL;
+        let Some(route) = self.routes.get_mut(&error.request) else {
+            return;
+        };
+        route.send_at = now + RETRY_INTERVAL;
 
-            let refused = ClientError::Refused {
-                code: code.unwrap_or(ErrorCode::Malformed),
-                detail: wire::bytes_text(detail),
-            };
-            match (&mut route.opening, verdict.is_ok()) {
-                (Some(opening), true) => opening.refusal = Some(refused),
-                (None, true) => {}
-                (Some(opening), false) => {
-                    let _ = opening.order.answer.send(Err(refused));
-                    self.routes.remove(&number);
-                }
-                (None, false) => self.pump.abort(route.request.stream),
+        let refused = ClientError::Refused {
+            code: code.unwrap_or(ErrorCode::Malformed),
+            detail: wire::bytes_text(detail),
+        };
+        match (&mut route.opening, verdict.is_ok()) {
+            (Some(opening), true) => opening.refusal = Some(refused),
+            (None, true) => {}
+            (Some(opening), false) => {
+                let _ = opening.order.answer.send(Err(refused));
+                self.routes.remove(&error.request);
             }
+            (None, false) => self.pump.abort(route.request.stream),
         }
     }
 }

@@ -121,15 +121,14 @@ impl SystemdUnit {
             .and_then(|()| fs::write(&path, text))
             .map_err(|error| Failure::unwritable(&path, &error))?;
 
-        if self.is_user {
-            self.remove_predecessor()?;
-            if let Err(why) = enable_lingering() {
-                eprint(&format!(
-                    "warning: the unit stops when you log out, because lingering is refused: {why}\n  \
+        if self.is_user
+            && let Err(why) = enable_lingering()
+        {
+            eprint(&format!(
+                "warning: the unit stops when you log out, because lingering is refused: {why}\n  \
                      Ask an administrator to run: loginctl enable-linger {}\n",
-                    rustix::process::geteuid().as_raw()
-                ));
-            }
+                rustix::process::geteuid().as_raw()
+            ));
         }
 
         self.systemctl(&["daemon-reload"])?;
@@ -184,25 +183,6 @@ impl SystemdUnit {
 
         let text = output_of(&mut journal).unwrap_or_default();
         text.lines().map(str::to_owned).collect()
-    }
-
-    /// Removes the user unit that 0.1.0 has written for the same directory, and keeps its overrides.
-    fn remove_predecessor(&self) -> Result<(), Failure> {
-        let name = format!("ziggurat-{}", self.kind);
-        let path = self.path_of(&name);
-        if self.is_own(&path) != Some(true) {
-            return Ok(());
-        }
-
-        self.systemctl(&["disable", "--now", &name])?;
-        fs::remove_file(&path).map_err(|error| Failure::unwritable(&path, &error))?;
-
-        let overrides = path.with_extension("service.d");
-        let moved = self.path_of(&self.name()).with_extension("service.d");
-        if overrides.exists() && !moved.exists() {
-            fs::rename(&overrides, &moved).map_err(|error| Failure::unwritable(&moved, &error))?;
-        }
-        Ok(())
     }
 
     /// Waits until the installed unit's nodes have registered, and then reports the success. Fails

@@ -92,7 +92,6 @@ fn repeat(ledger: &mut Ledger, input: LedgerInput<'_>, epoch_us: u64) -> Applied
         }
         LedgerInput::NodeSuspect(protocol, node) => ledger.suspend(protocol, node, epoch_us),
         // These rules cannot replay it. The change of the rules that follows excuses that.
-        LedgerInput::NodesSuspect(_) => ledger.unchanged(Ok(())),
         LedgerInput::ProjectOpened(name) => ledger.open_project(name, epoch_us),
         LedgerInput::WorkloadReported(at, state, message, data) => {
             ledger.report_workload(at, state, &message, &data, epoch_us)

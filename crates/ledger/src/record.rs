@@ -37,8 +37,6 @@ pub enum LedgerInput<'a> {
     Checked(Address, Vec<(NodeUuid, CheckResult)>),
     /// The job of an agreement has ended.
     AgreementEnded(Address),
-    /// Only in journals of 0.1.0, where it ended the admissions of these nodes by all protocols.
-    NodesSuspect(Vec<NodeUuid>),
     /// The result of a reserved workload: its state, a message, and data in JSON.
     WorkloadReported(WorkloadId, ResultState, Cow<'a, str>, Cow<'a, str>),
     /// A login of the account has authorized this key.

@@ -2,8 +2,7 @@
 //!
 //! Addresses are hints, and keys are identity. A node announces its setting `address`, which may be
 //! a host name. Without one, it finds its address at each start, so it can come back at another
-//! one. A socket at `*` also announces the other addresses of the machine. Those at `0.0.0.0` were
-//! set up by 0.1.0, whose nodes and clients can read only one.
+//! one. A socket at `*` also announces the other addresses of the machine.
 
 use std::cell::OnceCell;
 use std::ffi::CStr;

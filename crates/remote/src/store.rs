@@ -83,10 +83,8 @@ impl Location {
         let (host, key) = rest.split_once('/').unwrap_or((rest, ""));
         let base = format!("{scheme}://{host}/");
 
-        // The transfers of 0.1.0 have the variables themselves.
         let stores = env::var(STORES_VARIABLE).unwrap_or_default();
-        let settings = StoreSettings::for_url(&stores, url)
-            .unwrap_or_else(|| StoreSettings::from_variables(|name| env::var(name).ok()));
+        let settings = StoreSettings::for_url(&stores, url).unwrap_or_default();
 
         let name = format!("{base}{}", settings.to_text());
         let store = match OPEN.with_borrow(|open| open.get(&name).cloned()) {

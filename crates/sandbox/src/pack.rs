@@ -103,7 +103,6 @@ pub struct PackOrder {
     /// The other paths at which the program saw `/zg/work`.
     #[bilrost(tag(13), encoding(unpacked<CText>))]
     pub folders: Vec<CString>,
-    // Numbers 14 and 15 are retired.
     /// See `StartProgram::machine_overlay`.
     #[bilrost(tag(16), encoding(CText))]
     pub machine_overlay: Option<CString>,

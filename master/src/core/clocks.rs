@@ -23,11 +23,8 @@ pub(super) struct MasterClocks {
 impl MasterClocks {
     /// Records the clock of a master.
     pub(super) fn read(&mut self, master: NodeId, wall: WallTime, now: Instant) {
-        // Masters of earlier versions do not send their time.
-        if wall != WallTime(0) {
-            self.offsets
-                .insert(master, (wall.0 as i64).wrapping_sub(now.0 as i64));
-        }
+        self.offsets
+            .insert(master, (wall.0 as i64).wrapping_sub(now.0 as i64));
     }
 
     /// The offsets of the voters. Clocks that were never read are missing.

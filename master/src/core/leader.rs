@@ -234,7 +234,6 @@ impl Core {
             copies: self.config.copies,
             num_keys,
             generation: self.state.generation(),
-            has_leases: true,
             seal_key: if role == Role::LoadBalancer {
                 content::seal_key(&self.config.receipt_key)
             } else {

@@ -263,9 +263,8 @@ impl Core {
             values.insert(variable.clone(), value);
         }
 
-        let digest = get.wants_digest.then(|| self.digest_of(job.owner, &values));
         Ok(SecretsAnswer::Values {
-            digest: digest.transpose()?,
+            digest: self.digest_of(job.owner, &values)?,
             values,
         })
     }

@@ -115,7 +115,6 @@ pub struct State {
     pub(crate) stalled_at: WallTime,
     #[bilrost(5)]
     pub epoch: Epoch,
-    // Number 6 is retired.
     /// Identifies the group of masters. Derived from the uuids of its founders; 0 while this master
     /// waits to join a group.
     #[bilrost(7)]
@@ -374,10 +373,6 @@ impl State {
             LogRequest::SwitchBuild(build) => {
                 if let Some(ledger) = &mut self.ledger {
                     applied.journal.extend(ledger.change_rules().record);
-                }
-                // That release would refuse a state with a field that it does not know.
-                if build.release() == "0.1.0" {
-                    self.recent_use = RecentUse::default();
                 }
                 applied.switch = Some(build);
                 RequestOutcome::Changed { changed: 1 }

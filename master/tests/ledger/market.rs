@@ -50,25 +50,14 @@ fn a_seller_offers_only_an_own_worker_that_can_build_the_sandbox() {
 
     for (start, node, words) in [
         (1, W1, "cannot be sold"),
-        (2, W1, "cannot be sold"),
-        (3, W1, "cannot be sold"),
-        (4, W1, "cannot be sold"),
-        (5, W2, "owns no worker"),
-        (6, W1, "done"),
+        (2, W2, "owns no worker"),
+        (3, W1, "done"),
     ] {
-        // Each of the first four starts lacks one requirement.
         let mut record = NodeRecord {
             public_key: key,
-            sandbox: if start == 1 {
-                wire::SandboxLevel::User
-            } else {
-                wire::SandboxLevel::Full
-            },
             ..a_node(W1, Role::Worker, start)
         };
-        record.offer.isolates = start != 2;
-        record.offer.limits_memory = start != 3;
-        record.offer.limits_cpus = start != 4;
+        record.offer.isolates = start != 1;
         master.step(Event::Received {
             from: W1_PEER,
             role: Some(Role::Worker),

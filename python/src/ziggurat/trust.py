@@ -23,9 +23,8 @@ def check_worker(job: Job, node_id: Optional[str]) -> None:
 
     info = job.info()
     if node is None:
-        # The workers of an allocator leave all the time, so the job has to answer for them. A
-        # cluster of release 0.1 does not report this, and counts as a no.
-        if info.get("ran_on_own_workers"):
+        # The workers of an allocator leave all the time, so the job has to answer for them.
+        if info["ran_on_own_workers"]:
             return
         source = f"worker {node_id}, which has left and may have belonged to another account"
     elif node["account"] == (info["owner"] or _OPERATOR):

@@ -64,10 +64,6 @@ pub struct Project {
     /// The interpreters of the system that the software needs.
     #[bilrost(6)]
     pub interpreters: Vec<SystemPython>,
-    /// Only in jobs of 0.1.0: columns with the paths at which each chunk gets an object. See
-    /// `object_columns`.
-    #[bilrost(7)]
-    pub object_columns: Vec<String>,
     /// `None` = programs see only the inputs.
     #[bilrost(8)]
     pub view: Option<JobView>,

@@ -18,7 +18,6 @@ pub struct JobSpec {
     pub name: Vec<u8>,
     #[bilrost(2)]
     pub array: ArraySpec,
-    // Number 3 is retired.
     #[bilrost(4)]
     pub command: Invocation,
     #[bilrost(5)]
@@ -312,9 +311,6 @@ pub struct JobInputs {
     /// Jobs whose results are inputs. They cannot be deleted before this job has ended.
     #[bilrost(tag(6), encoding(packed))]
     pub uses: Vec<JobId>,
-    /// Without effect. Jobs of 0.1.0 may have it, from an option that is gone.
-    #[bilrost(7)]
-    pub prefetch: bool,
     #[bilrost(8)]
     pub client_stdin: ClientStdin,
 }

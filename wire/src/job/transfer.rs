@@ -258,11 +258,11 @@ impl JobSpec {
 
     /// True if single chunks get objects from outside the cluster.
     pub fn has_objects(&self) -> bool {
-        self.input_at(OBJECTS_PATH).is_some() || !self.project.object_columns.is_empty()
+        self.input_at(OBJECTS_PATH).is_some()
     }
 
     /// `None` unless this is a transfer that writes results. Its arguments are `put` or `manifest`,
-    /// `merged` or `results`, the prefix, and the template. 0.1.0 has a number in place of that.
+    /// `merged` or `results`, the prefix, and the template.
     pub fn write_order(&self) -> Option<WriteOrder<'_>> {
         let [name, verb, layout, prefix, template] = &self.command.arguments[..] else {
             return None;
@@ -276,7 +276,7 @@ impl JobSpec {
         Some(WriteOrder {
             job: results.job,
             prefix,
-            template: template.contains(&b'{').then_some(template),
+            template: (!template.is_empty()).then_some(template),
             is_merged: layout == b"merged" || results.is_merged && !is_manifest,
             is_manifest,
         })

@@ -178,7 +178,7 @@ pub struct RunLoad {
     /// Bytes, without cached files.
     #[bilrost(2)]
     pub memory: u64,
-    /// `None` for a sum of several runs, and from a worker of 0.1.
+    /// `None` for a sum of several runs.
     #[bilrost(3)]
     pub totals: Option<RunTotals>,
 }
@@ -221,14 +221,9 @@ impl NodeRecord {
         self.account.is_none_or(|only| only == owner)
     }
 
-    /// True if this worker can keep the jobs of other accounts away from its owner. Workers of
-    /// 0.1.0 set `isolates` without root and without control groups too.
+    /// True if this worker can keep the jobs of other accounts away from its owner.
     pub fn can_be_sold(&self) -> bool {
-        let offer = &self.offer;
-        offer.isolates
-            && self.sandbox == SandboxLevel::Full
-            && offer.limits_memory
-            && offer.limits_cpus
+        self.offer.isolates
     }
 
     /// Creates the record of a node that is up. All other values are zero or empty.
@@ -774,10 +769,6 @@ pub struct StatusRecord {
     /// Nodes whose disks have no room for new work or files.
     #[bilrost(tag(18), encoding(packed))]
     pub full: Vec<NodeId>,
-    /// The addresses that gateways of 0.1.0 have recorded, the newest first. Only clients of that
-    /// release read them.
-    #[bilrost(19)]
-    pub gateways: Vec<String>,
     /// The pools of the cluster: their sizes, and what running chunks hold of them.
     #[bilrost(20)]
     pub pools: BTreeMap<String, (u64, u64)>,

@@ -126,13 +126,13 @@ pub enum JobUser {
 }
 
 impl JobUser {
-    fn of(request: &WorkerRequest, spec: &JobSpec) -> Self {
+    fn of(request: &WorkerRequest) -> Self {
         let padded = request.user_name.iter().copied();
         let name: Vec<u8> = padded.take_while(|byte| *byte != 0).collect();
 
         match request.user_id {
-            // The original protocol states no user. Release 0.1 stated none where it meant root.
-            0 if name.is_empty() && !spec.has_host_options() => Self::Allocated(USER_ID_FIRST),
+            // The original protocol states no user.
+            0 if name.is_empty() => Self::Allocated(USER_ID_FIRST),
             0 => Self::Root,
             id if name.is_empty() => Self::Allocated(id),
             id => Self::Named { name, id },
@@ -221,7 +221,7 @@ impl JobDetails {
             chunk_count: request.chunk_count,
             program: parts.program.to_vec(),
             inputs: parts.inputs.to_vec(),
-            user: JobUser::of(request, &spec),
+            user: JobUser::of(request),
             spec,
             additions,
             account: AccountId::from_padded(&request.account)

@@ -65,7 +65,7 @@ pub(super) struct Lease {
     /// True from when a leased chunk has waited too long for a leader until there is one. Other
     /// workers may reach it, so this one gives its leased chunks back and takes no new ones.
     pub(super) is_cut_off: bool,
-    /// False without masters, and with those of 0.1.0.
+    /// True once the worker has registered with the masters.
     pub(super) is_offered: bool,
 }
 

@@ -269,7 +269,7 @@ impl Worker {
         let Some(nodes) = self.masters.on_welcome(from, welcome, body, now, actions) else {
             return;
         };
-        self.lease.is_offered = welcome.has_leases;
+        self.lease.is_offered = true;
         if !was_registered {
             // Any results that the masters accepted from an earlier boot of this node are at or
             // before this index.
@@ -326,7 +326,7 @@ impl Worker {
         let status = WorkerStatus {
             state: StatusState::Idle as u8,
             num_items,
-            // Results lack these: masters of 0.1.0 refuse a log entry that uses a newer field.
+            // Only heartbeats report disk space.
             disk_free: self.disk_space.free,
             disk_size: self.disk_space.size,
             ..self.status()

@@ -1,7 +1,7 @@
 //! Reports the worker's abilities, and the addresses that it cannot reach, to the leader.
 //!
-//! The report is a message of its own, so heartbeats stay small, and masters of 0.1.0 refuse only
-//! this message. It has no answer, and is repeated in case it was lost.
+//! The report is a message of its own, so heartbeats stay small. It has no answer, and is repeated
+//! in case it was lost.
 
 use wire::record::NodeRecord;
 use wire::survey::{Survey, Unreachable};

@@ -362,7 +362,6 @@ impl Scenario {
             index,
             term,
             nodes_version: 1,
-            has_leases: true,
             ..NodeWelcome::DEFAULT
         };
         self.receives(

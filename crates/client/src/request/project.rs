@@ -30,10 +30,6 @@ pub struct ProjectRequest {
     /// Pythons that the workers must have
     #[serde(skip_serializing_if = "Vec::is_empty")]
     interpreters: Vec<InterpreterRequest>,
-    /// Columns with the path of an object that each chunk fetches; COLUMN_url, _version and _size
-    /// describe it
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    object_columns: Vec<String>,
     /// The files of the user's computer. Its layers are the inputs in .zg/view
     #[serde(skip_serializing_if = "Option::is_none")]
     view: Option<ViewRequest>,
@@ -79,7 +75,6 @@ impl From<ProjectRequest> for Project {
             program,
             architecture,
             interpreters,
-            object_columns,
             view,
         } = request;
 
@@ -117,7 +112,6 @@ impl From<ProjectRequest> for Project {
             program: program.map(|path| path.0),
             architecture,
             interpreters: interpreters.into_iter().map(python).collect(),
-            object_columns,
             view: view.map(Into::into),
         }
     }
@@ -132,7 +126,6 @@ impl From<Project> for ProjectRequest {
             program,
             architecture,
             interpreters,
-            object_columns,
             view,
         }: Project,
     ) -> Self {
@@ -158,7 +151,6 @@ impl From<Project> for ProjectRequest {
             program: program.map(Text),
             architecture,
             interpreters: interpreters.into_iter().map(python).collect(),
-            object_columns,
             view: view.map(Into::into),
         }
     }

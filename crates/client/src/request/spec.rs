@@ -294,7 +294,6 @@ impl JobRequest {
 
         let JobInputs {
             client_stdin,
-            prefetch: _,
             files: _,
             stdin: _,
             program: _,

@@ -241,9 +241,6 @@ fn access_changes() -> Vec<Vec<u8>> {
             key: KEYS[2],
             session: 7,
         },
-        AccessChange::AddGateway {
-            url: "https://example.org/zg".into(),
-        },
         AccessChange::SetQuotas {
             changes: quota_changes(),
         },

@@ -103,9 +103,6 @@ pub fn line(connection: &mut Connection, worker: NodeId) -> String {
         (None, _) => "It has left the cluster; its log names the cure".to_owned(),
         (Some(_), Some(lack)) => format!("On its machine: {}", lack.cure),
         (Some(node), None) if node.sandbox != SandboxLevel::None => "It has one now".to_owned(),
-        (Some(node), None) if ["", "0.1.0"].contains(&&*node.version) => {
-            "Upgrade it: in version 0.1.0, results may be lost there".to_owned()
-        }
         (Some(_), None) => format!("See: zg node info {name}"),
     };
     format!(

@@ -10,8 +10,6 @@ use wire::{AccountId, ClientKey, Role};
 const USES_MAX: u32 = 1_000_000_000;
 /// Maximum size of an access token's note, in bytes.
 const NOTE_SIZE_MAX: usize = 100;
-/// Maximum size of the address of a gateway, in bytes.
-const URL_SIZE_MAX: usize = 512;
 /// Unix users with smaller ids belong to the system.
 const USER_ID_MIN: u32 = 1_000;
 
@@ -30,15 +28,6 @@ pub(super) fn check_access_change(change: &AccessChange) -> Result<(), String> {
                 ));
             }
             token.key
-        }
-        AccessChange::AddGateway { url } => {
-            let is_plain =
-                url.len() <= URL_SIZE_MAX && url.bytes().all(|byte| byte.is_ascii_graphic());
-            return if is_plain && url.starts_with("http") {
-                Ok(())
-            } else {
-                Err("the address is not a URL".into())
-            };
         }
         AccessChange::SetQuotas { changes } => {
             return changes.iter().try_for_each(QuotaChange::check);

@@ -175,7 +175,7 @@ pub struct ResultBatch {
 pub struct MeterReport {
     #[bilrost(1)]
     pub runs: Vec<RunProgress>,
-    /// Sold workers that have become suspect for a buyer. Number 2 was a list without buyers.
+    /// Sold workers that have become suspect for a buyer.
     #[bilrost(3)]
     pub suspicions: Vec<Suspicion>,
     /// The leader's half-life of recent use, if the state has another.

@@ -154,7 +154,6 @@ impl Core {
                 .full()
                 .chain(self.state.members.keys().copied().filter(is_full))
                 .collect(),
-            gateways: self.state.directory.gateways.clone(),
             pools: self.pools(),
             default_limits: LimitKind::ALL.iter().filter_map(default_limit).collect(),
             restores: self.state.recovery.restores.clone(),

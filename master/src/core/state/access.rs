@@ -437,8 +437,6 @@ fn check_access_change(
         | AccessChange::RemoveAllocator { .. }
         | AccessChange::SetSecret(_)
         | AccessChange::RemoveSecret { .. } => true,
-        // Programs send their tokens to this address.
-        AccessChange::AddGateway { .. } => account == gateway_account(),
         // Only a gateway can read the number of a session from its cookie.
         AccessChange::EndPageSession { .. } => account == gateway_account(),
         AccessChange::Join { .. }

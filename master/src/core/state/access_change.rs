@@ -93,7 +93,6 @@ impl State {
             AccessChange::Revoke { key, with_joined } => {
                 self.revoke_key(key, with_joined, applied)?
             }
-            AccessChange::AddGateway { url } => self.directory.add_gateway(url),
             AccessChange::AddToken(token) => self.directory.add_token(token, maker, stamp)?,
             AccessChange::Remove { account, heir } => {
                 self.remove_account(account, heir, applied)?

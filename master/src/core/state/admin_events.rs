@@ -268,7 +268,6 @@ fn access_text(state: &State, change: &AccessChange) -> Option<String> {
             "set the Unix user of {} to {name} ({id}), for jobs with host options",
             AccountId::First
         ),
-        AccessChange::AddGateway { url } => format!("add the gateway {url}"),
         AccessChange::SetUnixUser {
             account,
             user: None,

@@ -19,7 +19,6 @@ use super::outcome::{Changed, RequestOutcome};
 
 /// The first account has an id too.
 const ACCOUNTS_MAX: u32 = USER_ID_COUNT - 1;
-const GATEWAYS_MAX: usize = 8;
 /// Number of a key's origins that its record lists.
 const ORIGINS_MAX: usize = 16;
 /// Maximum number of keys. Load balancers and storage nodes receive all of them in one message.
@@ -159,7 +158,7 @@ struct FirstUser {
 }
 
 /// The account of the gateways. Outside the ledger, its only extra rights are to look up the owner
-/// of a token, to end sessions of the web page, and to record their addresses.
+/// of a token and to end sessions of the web page.
 pub fn gateway_account() -> AccountId {
     ledger::GATEWAY_ACCOUNT.parse().expect("it is a valid name")
 }
@@ -176,9 +175,6 @@ pub struct AccountDirectory {
     removed: BTreeSet<AccountId>,
     #[bilrost(4)]
     keys: BTreeMap<ClientKey, ListedKey>,
-    /// The addresses of the gateways, the one that started last first.
-    #[bilrost(5)]
-    pub gateways: Vec<String>,
     /// Not counted in `version`.
     #[bilrost(6)]
     pub allocators: Allocators,
@@ -583,15 +579,6 @@ impl AccountDirectory {
             user: Some(starter),
             is_starter: true,
         });
-        u64::from(is_new)
-    }
-
-    /// Puts the address of a gateway first. The oldest one is forgotten if there are too many.
-    pub(super) fn add_gateway(&mut self, url: String) -> u64 {
-        let is_new = !self.gateways.contains(&url);
-        self.gateways.retain(|known| *known != url);
-        self.gateways.insert(0, url);
-        self.gateways.truncate(GATEWAYS_MAX);
         u64::from(is_new)
     }
 

@@ -4,7 +4,7 @@
 //! is its fund.
 //!
 //! A name is never released, so only operators give out plain ones. Any other account creates
-//! projects as `OWNER/NAME`. Projects of release 0.1 keep their plain names.
+//! projects as `OWNER/NAME`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -89,8 +89,6 @@ impl Stager {
             ..
         } = &job.spec;
         let mut key = KeyHasher::default();
-        // The results of 0.1.0 have no records of their reads.
-        key.add("with reads", &[]);
         key.add(
             "flags",
             &[&[command.is_noop, host.no_sandbox, host.host_tmp].map(u8::from)],

@@ -16,11 +16,10 @@ use content::{Expected, Hasher};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use wire::job::{
     OBJECTS_PATH, ObjectList, RemoteObject, RowUrl, STDIN_PATH, check_path, is_for_transfers,
-    object_columns,
 };
 use wire::limit::BLOCK_SIZE;
 use wire::secret::SecretValue;
-use wire::store::{STORES_VARIABLE, StoreSettings, secret_name, store_line};
+use wire::store::{STORES_VARIABLE, secret_name, store_line};
 use wire::{AccountId, FileAddress, FileId, Hash, JobId, Record, bytes_text};
 
 use super::layout::stored_input;
@@ -80,20 +79,6 @@ pub(super) fn objects_of(run: &ChunkRun) -> Result<Vec<PlacedObject>, InputError
             let object = object.clone();
             objects.push(PlacedObject { to, object });
         }
-    }
-
-    // A job of 0.1.0 has them in its table.
-    for column in &run.job.spec.project.object_columns {
-        let cell = |name: &String| String::from_utf8_lossy(run.row.cell(name).unwrap_or_default());
-        let cells = Vec::from_iter(object_columns(column).iter().map(cell));
-        let object = RemoteObject {
-            path: String::new(),
-            url: cells[1].to_string(),
-            version: cells[2].to_string(),
-            size: cells[3].parse().ok(),
-        };
-        let to = cells[0].trim_start_matches("./").into();
-        objects.push(PlacedObject { to, object });
     }
     Ok(objects)
 }
@@ -203,15 +188,8 @@ impl Stager {
             variables.insert(name.clone(), OsStr::from_bytes(&value.0));
         }
 
-        // A job of 0.1.0 has the settings of its store in its variables.
-        let mut stores = stores.0.clone();
-        if !run.job.spec.project.object_columns.is_empty() {
-            let value_of = |name: &str| Some(variables.get(name)?.to_str()?.to_owned());
-            let settings = StoreSettings::from_variables(value_of).to_text();
-            stores.extend(store_line(&object.url, settings.as_bytes()));
-        }
         command.envs(variables.iter().filter(|(name, _)| is_for_transfers(name)));
-        command.env(STORES_VARIABLE, OsStr::from_bytes(&stores));
+        command.env(STORES_VARIABLE, OsStr::from_bytes(&stores.0));
 
         let user = self.context.user_rules.user_of(&run.job);
         if let Some(user) = user.map_err(InputError::lasting)? {

@@ -127,7 +127,7 @@ impl SharedEnvironment {
 }
 
 impl EnvironmentUse {
-    /// Returns the hint of the masters. Those of 0.1.0 have none.
+    /// Returns the hint of the masters, or an empty one if they do not answer.
     fn share(&self, read: LayerReads, masters: &MasterQueries) -> LayerReads {
         let question = ShareReads {
             job: self.job,

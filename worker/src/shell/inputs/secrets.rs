@@ -21,7 +21,7 @@ const KEPT_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Default)]
 pub(super) struct JobSecrets {
     pub(super) values: SecretValues,
-    /// Set if the job is cached, and its program gets secrets.
+    /// Set if the job's program gets secrets.
     pub(super) digest: Option<Hash>,
 }
 
@@ -50,13 +50,10 @@ impl Stager {
             .proof
             .clone()
             .ok_or("the chunk was not assigned by a load balancer")?;
-        let question = GetJobSecrets {
-            job,
-            proof,
-            wants_digest: spec.cache.is_some() && !spec.command.secrets.is_empty(),
-        };
+        let question = GetJobSecrets { job, proof };
         match self.masters()?.ask(question)? {
             SecretsAnswer::Values { values, digest } => {
+                let digest = (!spec.command.secrets.is_empty()).then_some(digest);
                 let secrets = JobSecrets { values, digest };
                 lock(&self.context.secrets.0).insert(job, (secrets.clone(), None));
                 Ok(secrets)

@@ -149,7 +149,7 @@ impl ViewPlanner<'_> {
         let bytes_max = if is_attended { BUDGET } else { u64::MAX };
         let parts = divide(&mut self.scan, project, directory, bytes_max);
 
-        // git's state does not count, since 0.1.0 stored a whole budget of other files.
+        // git's state does not count, so that the other files get the whole budget.
         let mut room = BUDGET;
         for part in &parts.state {
             self.budget += part.bytes.min(BUDGET / 4);
@@ -208,7 +208,7 @@ impl ViewPlanner<'_> {
         }
     }
 
-    /// Stores the files that the command names and, as 0.1.0 did, the directories.
+    /// Stores the files and directories that the command names.
     fn store_named(&mut self, layer: usize) {
         let command = &self.files.command;
         let mut foreign = Vec::new();

@@ -24,14 +24,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of checkups that run at the same time.
 const RUNNING_MAX: usize = 64;
 
-/// A worker to try.
-#[derive(Clone, Copy)]
-pub struct Candidate<'a> {
-    pub node: &'a NodeRecord,
-    /// False if the worker or the masters may be of 0.1.0. The job then needs a little free room.
-    pub knows_checkups: bool,
-}
-
 /// The outcome of a checkup. Each text gives the reason.
 pub enum Verdict {
     Passed,
@@ -40,7 +32,7 @@ pub enum Verdict {
 }
 
 struct Running<'a> {
-    candidate: Candidate<'a>,
+    candidate: &'a NodeRecord,
     job: JobId,
     deadline: Instant,
 }
@@ -59,7 +51,7 @@ struct Checkups<'a> {
 /// answering, and on Ctrl-C.
 pub fn run(
     connection: &mut Connection,
-    candidates: &[Candidate<'_>],
+    candidates: &[&NodeRecord],
 ) -> Result<BTreeMap<NodeId, Verdict>, ClientError> {
     let line = wire::hex(&NodeId::random().0);
     let input = connection.put_reader(format!("{line}\n").as_bytes())?.file;
@@ -82,7 +74,7 @@ pub fn run(
 impl Checkups<'_> {
     fn run_all(
         &mut self,
-        candidates: &[Candidate<'_>],
+        candidates: &[&NodeRecord],
     ) -> Result<BTreeMap<NodeId, Verdict>, ClientError> {
         let clock = self.connection.clock();
         let end = clock.now() + TOTAL_TIMEOUT;
@@ -104,13 +96,13 @@ impl Checkups<'_> {
                         Err(error) => return Err(error),
                     }
                 };
-                verdicts.insert(candidate.node.node, Verdict::NotTried(why));
+                verdicts.insert(candidate.node, Verdict::NotTried(why));
             }
 
             thread::sleep(POLL_INTERVAL);
             for checkup in std::mem::take(&mut running) {
                 match self.verdict_of(&checkup)? {
-                    Some(verdict) => drop(verdicts.insert(checkup.candidate.node.node, verdict)),
+                    Some(verdict) => drop(verdicts.insert(checkup.candidate.node, verdict)),
                     None => running.push(checkup),
                 }
             }
@@ -118,16 +110,13 @@ impl Checkups<'_> {
         Ok(verdicts)
     }
 
-    fn submit<'a>(&mut self, candidate: Candidate<'a>) -> Result<Running<'a>, ClientError> {
-        let mut draft = JobDraft {
+    fn submit<'a>(&mut self, candidate: &'a NodeRecord) -> Result<Running<'a>, ClientError> {
+        let draft = JobDraft {
             job: self.connection.new_job_id(None)?,
-            spec: JobSpec::checkup(&candidate.node.full_name()),
+            spec: JobSpec::checkup(&candidate.full_name()),
             program: Vec::new(),
             inputs: vec![self.input],
         };
-        if !candidate.knows_checkups {
-            draft.spec.limits.cpus_milli = 100;
-        }
 
         // An interrupted request may still create the job.
         self.jobs.push(draft.job);
@@ -165,13 +154,7 @@ impl Checkups<'_> {
             why = format!("{why}: {}", reason.text);
         }
         self.connection.cancel(job.job, None)?;
-
-        let is_busy = !checkup.candidate.knows_checkups && job.counts.running == 0;
-        Ok(Some(if is_busy {
-            Verdict::NotTried(why)
-        } else {
-            Verdict::Failed(why)
-        }))
+        Ok(Some(Verdict::Failed(why)))
     }
 
     fn failure_text(&mut self, job: &JobRecord) -> Result<String, ClientError> {

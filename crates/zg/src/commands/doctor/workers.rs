@@ -9,7 +9,7 @@ use wire::record::NodeRecord;
 use wire::survey::Survey;
 use wire::{AccountId, Duration, NodeId, NodeState, Role};
 
-use super::checkup::{self, Candidate, Verdict};
+use super::checkup::{self, Verdict};
 use super::findings::{Finding, Severity, names};
 use crate::ui::nodes::state_word;
 
@@ -58,10 +58,7 @@ impl WorkerFindings {
 
             match obstacle(node, survey, nodes, user) {
                 Some(why) => found.add_verdict(node, &Verdict::NotTried(why)),
-                None => candidates.push(Candidate {
-                    node,
-                    knows_checkups: survey.is_some(),
-                }),
+                None => candidates.push(node),
             }
         }
 
@@ -74,10 +71,10 @@ impl WorkerFindings {
     fn run_checkups(
         &mut self,
         connection: &mut Connection,
-        candidates: &[Candidate<'_>],
+        candidates: &[&NodeRecord],
     ) -> Result<(), ClientError> {
         let verdicts = checkup::run(connection, candidates);
-        for Candidate { node, .. } in candidates {
+        for node in candidates {
             match &verdicts {
                 Ok(verdicts) => self.add_verdict(node, &verdicts[&node.node]),
                 Err(ClientError::Interrupted) => return Err(ClientError::Interrupted),

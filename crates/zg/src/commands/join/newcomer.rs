@@ -194,7 +194,7 @@ fn is_new_boot(record: &NodeRecord, earlier_boot: Option<BootNonce>) -> bool {
     record.state != NodeState::Lost && !record.has_left && Some(record.boot) != earlier_boot
 }
 
-/// Waits until a worker has dialed the addresses of the cluster. Masters of 0.1.0 have no survey.
+/// Waits until a worker has dialed the addresses of the cluster.
 pub fn wait_for_survey(
     connection: &mut Connection,
     node: NodeId,
