@@ -1,5 +1,7 @@
-//! Snapshots and jobs with fields of a later version are refused.
+//! Snapshots and jobs with fields of a later version are refused, and so are backups in another
+//! format.
 
+use master::core::Backup;
 use master::core::state::{RequestOutcome, State};
 use wire::job::JobBody;
 use wire::{FixedPart, Kind, Reader, Record, SubmitJob, Writer};
@@ -61,5 +63,17 @@ fn a_job_with_an_unknown_field_is_refused() {
             matches!(&outcome, RequestOutcome::Refused(why) if why.to_string().contains("does not know")),
             "{outcome:?}"
         );
+    }
+}
+
+#[test]
+fn a_backup_in_another_format_is_refused() {
+    for (start, words) in [
+        ("ziggurat backup 1\n", "has format 1,"),
+        ("ziggurat backup 99\n", "has format 99,"),
+        ("ziggurat backup notes\n", "not a backup"),
+    ] {
+        let refused = Backup::read(start.as_bytes()).unwrap_err();
+        assert!(refused.to_string().contains(words), "{refused}");
     }
 }

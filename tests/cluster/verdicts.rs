@@ -329,7 +329,7 @@ fn with_small_worker(disk: &SmallDisk, arguments: &[&str]) -> Dev {
     let before = folder.path().join("cluster/worker1");
     fs::create_dir(disk.path("w")).expect("made");
     // The masters may still have the record of the first boot, so the next one must be newer.
-    for name in ["NODE", "BOOT", "settings.toml", "own.key_secret"] {
+    for name in ["FORMAT", "NODE", "BOOT", "settings.toml", "own.key_secret"] {
         fs::copy(before.join(name), disk.path("w").join(name)).expect("copied");
     }
     node::remove::remove_tree(&before).expect("removed");

@@ -34,7 +34,7 @@ fn a_worker_that_asks_for_everything_gets_no_byte_that_is_not_allowed() {
         mkdir -p ~/.ssh ~/private/deep ~/data ~/R/lib ~/hidden ../../outside large/deep
         for file in ~/.ssh/id ~/.netrc ~/private/deep/a ~/top ~/data/.env ~/R/lib/cluster.invitation \\
             ~/hidden/a ../../outside/a .env notes large/deep/server.key; do echo CANARY > $file; done
-        printf 'ziggurat backup 1\\nCANARY' > ~/data/copy; chmod 600 ~/data/copy
+        printf 'ziggurat backup 2\\nCANARY' > ~/data/copy; chmod 600 ~/data/copy
         echo ALLOWED > ~/data/a; truncate -s 300M large/ballast
         ln -s ~/.ssh keys; ln -s ../private ~/data/link; ln -s ../../outside out; ln -s ~/top ~/R/top
         printf 'notes\\n!../private\\n' > .zgignore

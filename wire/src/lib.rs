@@ -73,7 +73,7 @@ mod z85;
 pub use account::{AccountId, Audience, ProjectNameError, UserName, UserNameError};
 pub use array::{ArraySpec, ArraySpecError};
 pub use bits::{bit, bits};
-pub use build::{BuildName, BuildNameError};
+pub use build::{BACKUP_MAGIC, BuildName, BuildNameError, DATA_FORMAT};
 pub use chunk::{ChunkRange, ChunkSet};
 pub use doc::{FieldRow, KindRow};
 pub use error_code::ErrorCode;

@@ -156,6 +156,9 @@ impl From<node::JoinError> for Failure {
             | JoinError::Role { .. }
             | JoinError::Directory { .. }
             | JoinError::NotEmpty { .. } => ErrorCode::Usage,
+            JoinError::Identity(node::IdentityError::OtherFormat { .. }) => {
+                ErrorCode::ClusterInvalid
+            }
             JoinError::Identity(_) => ErrorCode::InUse,
             JoinError::Io { .. } => ErrorCode::LocalFile,
             JoinError::Refused(_) => ErrorCode::NotAllowed,

@@ -27,7 +27,7 @@ use wire::{ErrorCode, Hash, NodeId, Role};
 use plan::FreePorts;
 use share::MachineShare;
 
-pub use directory::{lock, open_kept, write};
+pub use directory::{check_formats, lock, open_kept, write};
 pub use plan::{BoundEndpoints, LOOPBACK, NodePlan, Place, PlaceKind};
 pub use share::Pretence;
 

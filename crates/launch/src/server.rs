@@ -53,6 +53,8 @@ impl ServerStart {
     ) -> Result<Self, Failure> {
         let dir = dir.map_or_else(|| default_dir("server"), Path::to_owned);
         let dir = std::path::absolute(&dir).map_err(|error| Failure::io(&dir, &error))?;
+        layout::check_formats(&dir)?;
+
         let service = is_service
             .then(|| SystemdUnit::prepare("server", &dir))
             .transpose()?;

@@ -11,7 +11,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
-use wire::{BootNonce, NodeId};
+use wire::{BootNonce, DATA_FORMAT, NodeId};
 
 use crate::disk::{parent, replace_file};
 
@@ -28,6 +28,12 @@ pub struct NodeIdentity {
 pub enum IdentityError {
     #[error("data directory {} is in use by another process", dir.display())]
     InUse { dir: PathBuf },
+    #[error(
+        "data directory {} has format {found}, but this zg reads only format {DATA_FORMAT}. \
+         Use the zg that wrote it, or start again with a new directory",
+        dir.display()
+    )]
+    OtherFormat { dir: PathBuf, found: String },
     #[error("data directory {}: {what}: {source}", dir.display())]
     Io {
         dir: PathBuf,
@@ -163,8 +169,11 @@ fn create(dir: &Path) -> io::Result<()> {
     File::open(parent)?.sync_all()
 }
 
-/// Locks a data directory until the file is closed. Fails if a process runs there.
+/// Locks a data directory until the file is closed. Fails if a process runs there, or if the
+/// directory has another format.
 pub fn lock(dir: &Path) -> Result<File, IdentityError> {
+    crate::format::check_or_record(dir)?;
+
     let failed = |source| IdentityError::Io {
         dir: dir.to_owned(),
         what: "cannot lock LOCK",
@@ -185,7 +194,7 @@ pub fn lock(dir: &Path) -> Result<File, IdentityError> {
     }
 }
 
-fn read_line(path: &Path) -> io::Result<Option<String>> {
+pub(crate) fn read_line(path: &Path) -> io::Result<Option<String>> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text.trim().to_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

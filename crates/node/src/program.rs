@@ -78,6 +78,8 @@ impl PlaceArguments {
         invitation: impl FnOnce() -> Result<InvitationFile, JoinError>,
     ) -> Result<PathBuf, JoinError> {
         let dir = self.dir_of(role);
+        crate::format::check(&dir.0)?;
+
         if dir.is_complete() {
             dir.certificate(role, "")?;
             let text = format!(

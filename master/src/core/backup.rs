@@ -5,15 +5,14 @@ use std::io::{self, Read};
 
 use wire::limit::BLOCK_SIZE;
 use wire::query::{BackupPart, ReadBackup};
-use wire::{Duration, ErrorCode, Hash, Instant, NodeId, Record};
+use wire::{BACKUP_MAGIC, DATA_FORMAT, Duration, ErrorCode, Hash, Instant, NodeId, Record};
 
 use super::Core;
 use super::event::ErrorReply;
 use super::recovery::encode_snapshot;
 
-/// The first bytes of a backup. The length of its record follows in 8 bytes, then the record and
-/// its hash.
-const MAGIC: &[u8] = b"ziggurat backup 1\n";
+/// Maximum size of the first line, in bytes.
+const LINE_SIZE_MAX: usize = 32;
 /// How long the leader keeps a backup of which no part is read.
 const KEPT_FOR: Duration = Duration::from_secs(60);
 
@@ -38,10 +37,11 @@ pub struct Backup {
 }
 
 impl Backup {
+    /// Writes a line with the format, the length of the record in 8 bytes, the record and its hash.
     pub fn encode(&self) -> Vec<u8> {
         let record = self.to_record();
         [
-            MAGIC,
+            format!("{BACKUP_MAGIC}{DATA_FORMAT}\n").as_bytes(),
             &(record.len() as u64).to_le_bytes(),
             &record,
             &content::hash_bytes(&record).0,
@@ -49,18 +49,22 @@ impl Backup {
         .concat()
     }
 
-    /// True if these are the first bytes of a backup.
-    pub fn begins(mut from: impl Read) -> bool {
-        let mut magic = [0; MAGIC.len()];
-        from.read_exact(&mut magic).is_ok() && magic == MAGIC
+    /// Reads the first line. Fails with `InvalidData` unless it begins a backup in `DATA_FORMAT`.
+    pub fn check_format(from: impl Read) -> io::Result<()> {
+        match read_format(from) {
+            Some(DATA_FORMAT) => Ok(()),
+            Some(found) => Err(invalid(&format!(
+                "this backup has format {found}, but this zg reads only format {DATA_FORMAT}. \
+                 Restore it with the zg that wrote it"
+            ))),
+            None => Err(invalid("this is not a backup")),
+        }
     }
 
     /// Reads a backup, and nothing after it. Fails with `InvalidData` if it is none, or is damaged.
     pub fn read(mut from: impl Read) -> io::Result<Self> {
-        let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
-        if !Self::begins(&mut from) {
-            return Err(invalid("this is not a backup"));
-        }
+        Self::check_format(&mut from)?;
+
         let mut take = |length: u64| {
             let mut bytes = Vec::new();
             from.by_ref()
@@ -75,6 +79,23 @@ impl Backup {
         }
         Self::from_record(&record).map_err(|_| invalid("this backup is from a newer version of zg"))
     }
+}
+
+fn read_format(mut from: impl Read) -> Option<u32> {
+    let mut line = String::new();
+    while !line.ends_with('\n') && line.len() < LINE_SIZE_MAX {
+        let mut byte = [0];
+        from.read_exact(&mut byte).ok()?;
+        line.push(byte[0].into());
+    }
+    line.strip_prefix(BACKUP_MAGIC)?
+        .strip_suffix('\n')?
+        .parse()
+        .ok()
+}
+
+fn invalid(why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
 /// The backup that an operator is reading.

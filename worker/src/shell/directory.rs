@@ -1,7 +1,7 @@
 //! On-disk layout of a worker, and the state of its directories after a program has used them.
 //!
 //! ```text
-//! NODE  BOOT  LOCK            identity of the worker
+//! NODE  BOOT  LOCK  FORMAT    identity of the worker, and format of this directory
 //! SCRATCH                     the path of the scratch directory, if that is another one; see `scratch.rs`
 //! volumes/<id>/               a volume of a reservation; see `volumes.rs`
 //! ```

@@ -35,8 +35,18 @@ pub fn open_kept(dir: &Path) -> Result<PathBuf, Failure> {
         );
         return Err(Failure::usage(message).hint("Choose a new directory"));
     }
+
+    check_formats(dir)?;
     create_dir(dir, 0o700)?;
     dir.canonicalize().map_err(|error| Failure::io(dir, &error))
+}
+
+/// Fails if a subdirectory of `dir` is a data directory in another format.
+pub fn check_formats(dir: &Path) -> Result<(), Failure> {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        node::format::check(&entry.path()).map_err(node::JoinError::from)?;
+    }
+    Ok(())
 }
 
 /// Creates a temporary directory and returns its absolute path.

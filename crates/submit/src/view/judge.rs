@@ -32,7 +32,10 @@ const KEY_FILES: [&str; 3] = [
 ];
 const KEY_ENDINGS: [&[u8]; 2] = [b".key_secret", b".invitation"];
 /// The first bytes of invitations and backups, which may have any name.
-const SECRET_BEGINNINGS: [&[u8]; 2] = [b"# An invitation to a cluster", b"ziggurat backup 1\n"];
+const SECRET_BEGINNINGS: [&[u8]; 2] = [
+    b"# An invitation to a cluster",
+    wire::BACKUP_MAGIC.as_bytes(),
+];
 /// These are never files of the user.
 const KERNEL_DIRECTORIES: [&str; 3] = ["/proc", "/sys", "/dev"];
 

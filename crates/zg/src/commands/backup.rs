@@ -39,9 +39,12 @@ impl BackupCommand {
             std::path::absolute(&self.file).map_err(|error| Failure::io(&self.file, &error))?;
         let failed = |error: io::Error| Failure::unwritable(&self.file, &error);
         if path.exists() && !path.is_file()
-            || File::open(&path).is_ok_and(|old| !Backup::begins(old))
+            || File::open(&path).is_ok_and(|old| Backup::check_format(old).is_err())
         {
-            let message = format!("{} exists, and is not a backup", quoted(&self.file));
+            let message = format!(
+                "{} exists, and is not a backup in the current format",
+                quoted(&self.file)
+            );
             return Err(Failure::usage(message).hint("Choose another name"));
         }
 

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use client::report::Failure;
 use client::{Cluster, Connection};
 use launch::background::Background;
-use launch::layout::LOOPBACK;
+use launch::layout::{LOOPBACK, check_formats};
 use launch::server_dir::ServerDir;
 use node::Via;
 use node::directory::{ProcessDir, default_dir, host_name};
@@ -193,8 +193,20 @@ impl Site {
         }
     }
 
+    fn check_formats(&self) -> Result<(), Failure> {
+        let hint = format!(
+            "To delete that cluster, run zg down --purge with its zg, such as {}",
+            self.base.join("zg").display()
+        );
+        check_formats(&self.server().0)
+            .and_then(|()| check_formats(&self.base))
+            .map_err(|failure| failure.hint(hint))
+    }
+
     /// Returns the answer to the step.
     fn carry_out(&self, order: &Order) -> Result<String, Failure> {
+        self.check_formats()?;
+
         match &order.step {
             Step::Inspect => {}
             Step::Found { is_on_loopback } => self.found(&order.cluster, *is_on_loopback)?,

@@ -153,13 +153,13 @@ impl Host {
             .run(&receive, user, bytes)
             .map_err(|why| format!("cannot copy zg to it: {why}"))
             .and_then(|_| {
-                self.run(&format!("{try_out} && {keep}"), user, &[])
-                    .map_err(|why| {
-                        format!(
-                            "it cannot run this zg: {why}. The zg of the wheel needs no libraries"
-                        )
-                    })
-            });
+                self.run(try_out, user, &[]).map_err(|why| {
+                    format!("it cannot run this zg: {why}. The zg of the wheel needs no libraries")
+                })
+            })
+            // The old program stays if the new one refuses the machine's data.
+            .and_then(|_| self.run_agent("zg.new", user, Step::Inspect))
+            .and_then(|_| self.run(&keep, user, &[]));
         if copied.is_err() {
             // The first error is the one to report.
             let _ = self.run(&format!(r#"rm -f "$b/zg.new"; {REMOVE_DIRS}"#), user, &[]);
@@ -169,19 +169,7 @@ impl Host {
 
     /// Gives the agent an order, and returns its answer.
     pub fn order(&mut self, user: RunAs, step: Step) -> Result<String, String> {
-        let order = Order {
-            cluster: self.cluster.clone(),
-            dir: self.dir.clone().filter(|_| user == RunAs::User),
-            step,
-        };
-        let order = serde_json::to_vec(&order).map_err(|error| error.to_string())?;
-
-        let printed = self.run(r#"exec "$b/zg" up-agent"#, user, &order)?;
-        let answer = printed
-            .lines()
-            .find_map(|line| line.strip_prefix(ANSWER_MARK));
-        let answer = serde_json::from_str::<Result<Inventory, String>>(answer.unwrap_or_default());
-        let inventory = answer.map_err(|error| format!("its answer cannot be read: {error}"))??;
+        let inventory = self.run_agent("zg", user, step)?;
 
         let text = inventory.text.clone();
         match user {
@@ -189,6 +177,23 @@ impl Host {
             RunAs::Root => self.of_root = Some(inventory),
         }
         Ok(text)
+    }
+
+    /// `program` is the name of a file in the agent's directory.
+    fn run_agent(&self, program: &str, user: RunAs, step: Step) -> Result<Inventory, String> {
+        let order = Order {
+            cluster: self.cluster.clone(),
+            dir: self.dir.clone().filter(|_| user == RunAs::User),
+            step,
+        };
+        let order = serde_json::to_vec(&order).map_err(|error| error.to_string())?;
+
+        let printed = self.run(&format!(r#"exec "$b/{program}" up-agent"#), user, &order)?;
+        let answer = printed
+            .lines()
+            .find_map(|line| line.strip_prefix(ANSWER_MARK));
+        let answer = serde_json::from_str::<Result<Inventory, String>>(answer.unwrap_or_default());
+        answer.map_err(|error| format!("its answer cannot be read: {error}"))?
     }
 
     /// Deletes everything that `zg up` has made for this user.
