@@ -14,7 +14,7 @@ use schemars::JsonSchema;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 use wire::NodeId;
-use wire::owner::{USER_ID_COUNT, USER_ID_FIRST};
+use wire::owner::USER_ID_COUNT;
 
 /// The settings file.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
@@ -138,9 +138,9 @@ pub struct Config {
     #[serde(default)]
     pub allow_root: bool,
     /// The first of the 30,000 Unix user ids that it gives to accounts. No user or group of the
-    /// machine may have one of them.
-    #[serde(default = "user_id_first", deserialize_with = "parse_user_id_first")]
-    pub user_id_first: u32,
+    /// machine may have one of them. Default: 70000, or 35000 if its user namespace lacks those ids.
+    #[serde(default, deserialize_with = "parse_user_id_first")]
+    pub user_id_first: Option<u32>,
     /// Further files and directories that programs in a sandbox must not see.
     #[serde(default)]
     pub hidden: Vec<PathBuf>,
@@ -213,11 +213,7 @@ fn thousandths<'de, const MAX: u32, D: Deserializer<'de>>(
     Ok(Some((number * 1_000.0).round() as u32))
 }
 
-fn user_id_first() -> u32 {
-    USER_ID_FIRST
-}
-
-fn parse_user_id_first<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
+fn parse_user_id_first<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
     // Smaller ids belong to the system, and many programs take larger ones for negative.
     const IDS: RangeInclusive<u32> = 1_000..=i32::MAX as u32 - USER_ID_COUNT;
 
@@ -229,7 +225,7 @@ fn parse_user_id_first<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Err
             IDS.end()
         )));
     }
-    Ok(first)
+    Ok(Some(first))
 }
 
 fn default_memory() -> u64 {

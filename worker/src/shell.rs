@@ -35,6 +35,7 @@ mod start;
 mod storage;
 mod streams;
 mod sweep;
+mod user_ids;
 
 use directory::Directory;
 use disk::DiskMonitor;
@@ -84,6 +85,7 @@ pub fn remove_scratch(config: &Config) -> io::Result<()> {
 /// Once the worker is up, it prints `ready: ENDPOINT` to standard output, or that it binds none.
 pub fn run(config: &Config) -> Result<(), ShellError> {
     Directory::check_own(&config.dir)?;
+    let user_id_first = user_ids::first_id(config)?;
     let identity = NodeIdentity::open(&config.dir, config.node)?;
     let ourselves = LocalIdentity {
         node: identity.node,
@@ -106,6 +108,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let startup = Startup {
         config,
         ourselves,
+        user_id_first,
         scratch: &scratch,
         directory,
         lacks: Vec::new(),
@@ -177,6 +180,8 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
 struct Startup<'a> {
     config: &'a Config,
     ourselves: LocalIdentity,
+    /// The first of the Unix ids that accounts get.
+    user_id_first: u32,
     scratch: &'a Scratch,
     directory: Directory,
     /// The abilities whose trials have failed so far.

@@ -161,7 +161,7 @@ impl InputState {
             masters,
             read_hints,
             may_learn_storage: has_masters,
-            user_rules: UserRules::new(config, config.sandbox),
+            user_rules: UserRules::new(config, startup.user_id_first, config.sandbox),
             timeout: config.stage_timeout,
             free_bytes_min: config.free_bytes_min,
             has_reflinks: startup.scratch.has_reflinks,

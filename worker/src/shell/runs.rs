@@ -107,7 +107,11 @@ impl RunState {
             has_overlay,
             has_mount: mount.is_some(),
             has_engine: settings.containers == Some(Executor::Docker),
-            user_rules: UserRules::new(startup.config, level != SandboxLevel::None),
+            user_rules: UserRules::new(
+                startup.config,
+                startup.user_id_first,
+                level != SandboxLevel::None,
+            ),
             users: BTreeMap::new(),
             environment,
             host,

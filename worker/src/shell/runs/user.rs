@@ -54,13 +54,13 @@ pub(crate) struct UserRules {
 }
 
 impl UserRules {
-    pub(crate) fn new(config: &Config, has_sandbox: bool) -> Self {
+    pub(crate) fn new(config: &Config, id_first: u32, has_sandbox: bool) -> Self {
         Self {
             is_root: geteuid().is_root(),
             has_sandbox,
             // Without a sandbox, it serves only the account that has invited it.
             allows_root: config.allow_root || !has_sandbox,
-            id_first: config.user_id_first,
+            id_first,
         }
     }
 
