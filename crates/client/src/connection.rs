@@ -81,6 +81,8 @@ pub struct Connection {
     /// The storage nodes to read from, in order of preference, with their names.
     pub(crate) holders: Vec<(PeerId, String)>,
     pub(crate) last_request: u64,
+    /// Number of times that `request` has sent or resent a frame.
+    pub(crate) transmissions: u64,
     /// Random state for the jitter that spreads out the retries of many clients.
     jitter: u64,
     /// Highest log index in an answer so far. Later answers must include it.
@@ -154,6 +156,7 @@ impl Connection {
             storage_node: None,
             holders: Vec::new(),
             last_request: lower >> 1,
+            transmissions: 0,
             jitter: upper | 1,
             index: 0,
             last_segment: None,
@@ -291,6 +294,7 @@ impl Connection {
         }
         // If the queue is full, the frame is lost and sent again later.
         let _ = self.endpoint.send(self.target(), frame.to_vec());
+        self.transmissions += 1;
         resend.on_sent(now, self.next_jitter());
     }
 
@@ -469,7 +473,7 @@ impl Connection {
             .expect("`open` refuses a cluster without masters")
     }
 
-    fn next_jitter(&mut self) -> u64 {
+    pub(crate) fn next_jitter(&mut self) -> u64 {
         self.jitter ^= self.jitter << 13;
         self.jitter ^= self.jitter >> 7;
         self.jitter ^= self.jitter << 17;

@@ -1,6 +1,7 @@
 //! Sends signed commands to the ledger and reads its state.
 
-use ledger::action::{self, text::from_uuid};
+use ledger::action;
+use ledger::action::text::{from_uuid, hex};
 use ledger::{Kind, Name, Rejection, Reply, View};
 use serde_json::Value;
 use wire::query::{LedgerAnswer, ReadJournal, ViewLedger};
@@ -97,22 +98,66 @@ impl Connection {
         cluster.ok_or_else(|| ClientError::Protocol("the ledger's view has no cluster UUID".into()))
     }
 
-    /// Signs a command for an account and sends it. Its nonce is the current time, or
-    /// `last_nonce + 1` if the account's last command was signed by a clock ahead of this one.
+    /// The ledger's record of a key; `None` if it cannot sign for the account.
+    pub fn signing_key(
+        &mut self,
+        account: Name,
+        secret: &Secret,
+    ) -> Result<Option<Value>, ClientError> {
+        let info = match self.view(&format!("accounts/{account}")) {
+            Err(ClientError::Ledger(_)) => return Ok(None),
+            view => view?.body,
+        };
+
+        let pubkey = hex(&action::public_key(secret));
+        let mut keys = info["keys"].as_array().into_iter().flatten();
+        Ok(keys.find(|key| key["pubkey"] == pubkey.as_str()).cloned())
+    }
+
+    /// Signs a command for an account and sends it. If another command of the key overtakes it, it
+    /// is signed again with a higher nonce. It is applied at most once.
     pub fn sign(
         &mut self,
         account: Name,
         secret: &Secret,
         kind: Kind,
         body: &[u8],
-        last_nonce: u64,
     ) -> Result<Reply, ClientError> {
         let cluster = self.ledger_uuid()?;
-        let nonce = self.clock().wall().0.max(last_nonce.saturating_add(1));
-        self.command(&action::sign(cluster, account, nonce, kind, body, secret))
+        let deadline = self.clock.now() + self.timeout;
+        loop {
+            let nonce = self.next_nonce(account, secret)?;
+            let sent_before = self.transmissions;
+            let reply = self.command(&action::sign(cluster, account, nonce, kind, body, secret))?;
+
+            // The ledger keeps only its last replies. So the refusal of a second copy does not
+            // prove that the first one had no effect.
+            let was_resent = self.transmissions > sent_before + 1;
+            let is_overtaken = matches!(&reply.outcome, Err(why) if why.code == "nonce_replayed");
+            if !is_overtaken || was_resent || self.clock.now() >= deadline {
+                return Ok(reply);
+            }
+        }
+    }
+
+    /// The current time, or a higher number if the key was last used with a clock that is ahead.
+    fn next_nonce(&mut self, account: Name, secret: &Secret) -> Result<u64, ClientError> {
+        let key = self.signing_key(account, secret)?.unwrap_or_default();
+        // JSON has large numbers as strings.
+        let last = key["last_nonce"].to_string();
+        let last: u64 = last.trim_matches('"').parse().unwrap_or(0);
+
+        let now = self.clock.wall().0;
+        if last < now {
+            return Ok(now);
+        }
+        // Two equal commands with the same nonce would count as one, so the step is random.
+        Ok(last.saturating_add(1 + self.next_jitter() % NONCE_STEP_MAX))
     }
 }
 
+/// Maximum difference between a nonce and the last one, while that is ahead of the clock.
+const NONCE_STEP_MAX: u64 = 1_000_000;
 /// Rows in one request.
 const PAGE_LENGTH: usize = 1000;
 

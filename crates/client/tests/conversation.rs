@@ -10,14 +10,16 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use client::{ClientError, Cluster, Connection, JobDraft, Pacing};
+use ledger::{Rejection, Reply};
 use node::settings::Server;
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, PeerClass};
 use wire::event::LogEvent;
-use wire::query::{AnyQuestion, GetFile, Page};
+use wire::query::{AnyQuestion, GetFile, LedgerAnswer, Page};
 use wire::record::{ChunkCounts, FileRecord, JobRecord};
 use wire::{
     Answer, BootNonce, Duration, ErrorCode, FileClass, FileId, FixedPart, JobAccepted, JobId,
-    JobState, Kind, Message, NodeId, Record, WallTime, WatchBatch, Writer, error_frame,
+    JobState, Kind, LedgerReply, Message, NodeId, Record, WallTime, WatchBatch, Writer,
+    error_frame,
 };
 
 /// Returns the frames that answer a message. The second argument counts the messages received
@@ -603,4 +605,63 @@ fn a_wait_ends_with_the_job_or_at_its_own_limit() {
 
     let record = connection.wait_job(JOB, None, |_, _| ()).expect("it ends");
     assert_eq!(record.state, JobState::Finished);
+}
+
+/// Signs a command for a master that answers with these errors, and then accepts it. Returns the
+/// reply, and the commands that were sent.
+fn sign_despite(errors: &'static [&str]) -> (Reply, Vec<Vec<u8>>) {
+    let (commands_tx, commands) = std::sync::mpsc::channel();
+    let mut errors = errors.iter();
+    let script: Script = Box::new(move |message, _| {
+        let Message::LedgerCommand(fixed, command) = message else {
+            let view = LedgerAnswer::View {
+                json: format!(r#"{{"cluster":"{MASTER}"}}"#),
+                next: None,
+            };
+            return vec![answer(request_of(message), &view.to_record())];
+        };
+        commands_tx.send(command.to_vec()).expect("the test waits");
+
+        let outcome = match errors.next().copied() {
+            Some("not_leader") => return vec![refused(fixed.request, ErrorCode::NotLeader, "")],
+            Some(code) => Err(Rejection::new(code, "")),
+            None => Ok(Vec::new()),
+        };
+        let reply = Reply {
+            is_replayed: false,
+            height: 1,
+            epoch: 1,
+            seq: 1,
+            outcome,
+        };
+        let fixed = LedgerReply {
+            request: fixed.request,
+            ..LedgerReply::DEFAULT
+        };
+        vec![fixed.frame(MASTER, &reply.encode())]
+    });
+
+    let (folder, own) = certificates();
+    let master = ScriptedMaster::start(folder.path(), script);
+    let alice = "alice".parse().expect("a name");
+    let reply = connect(own, &[&master]).sign(alice, &[7; 32], ledger::Kind::Transfer, b"");
+    (reply.expect("a reply"), commands.try_iter().collect())
+}
+
+#[test]
+fn a_command_that_another_one_overtakes_is_signed_again() {
+    let (reply, commands) = sign_despite(&["nonce_replayed"]);
+
+    assert_eq!(reply.outcome, Ok(Vec::new()));
+    assert_eq!(commands.len(), 2);
+    assert_ne!(commands[0], commands[1]);
+}
+
+#[test]
+fn a_command_that_may_have_been_applied_is_not_signed_again() {
+    let (reply, commands) = sign_despite(&["not_leader", "nonce_replayed"]);
+
+    assert_eq!(reply.outcome.unwrap_err().code, "nonce_replayed");
+    assert_eq!(commands.len(), 2);
+    assert_eq!(commands[0], commands[1]);
 }

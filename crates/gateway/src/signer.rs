@@ -6,18 +6,13 @@ use std::sync::Mutex;
 use client::key::{self, Secret};
 use client::usage::name_in_ledger;
 use client::{Cluster, Connection};
-use ledger::action::text::hex;
 use ledger::{GATEWAY_ACCOUNT, Kind, Name, action};
 use serde_json::Value;
 use wire::{ErrorCode, Role};
 
 use crate::problem::Problem;
 
-/// Maximum attempts to sign a command. All gateways share one account, so a command must be signed
-/// again if another gateway has used its nonce first.
-const TRIES_MAX: usize = 20;
-
-/// Held while a command is sent: nonces have to arrive in order.
+/// Held while a command is sent, so that the commands of this gateway do not overtake each other.
 static SENDING: Mutex<()> = Mutex::new(());
 
 /// Returns a secret that all gateways of the cluster share: the key of the gateway account. If
@@ -57,21 +52,6 @@ impl Signer {
         Ok(Self { account, secret })
     }
 
-    /// The nonce of the last command that was signed with this key.
-    fn last_nonce(&self, connection: &mut Connection) -> Result<u64, Problem> {
-        let info = connection.view(&format!("accounts/{}", self.account))?.body;
-        let own = hex(&action::public_key(&self.secret));
-        let mut keys = info["keys"].as_array().into_iter().flatten();
-        let key = keys
-            .find(|key| key["pubkey"] == own.as_str())
-            .unwrap_or(&info);
-        Ok(key["last_nonce"]
-            .to_string()
-            .trim_matches('"')
-            .parse()
-            .unwrap_or(0))
-    }
-
     /// Executes an action on the ledger and returns its result.
     pub fn execute(
         &self,
@@ -83,18 +63,9 @@ impl Signer {
         let _sending = SENDING
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
-        for _ in 0..TRIES_MAX {
-            let last = self.last_nonce(connection)?;
-            let reply = connection
-                .sign(self.account, &self.secret, kind, &body, last)
-                .map_err(Problem::of_change)?;
-            match reply.outcome {
-                Err(rejection) if rejection.code == "nonce_replayed" => {}
-                outcome => return Ok(action::result(kind, &outcome?)?),
-            }
-        }
-        Err(Problem::busy(
-            "too many concurrent commands for the gateway's account",
-        ))
+        let reply = connection
+            .sign(self.account, &self.secret, kind, &body)
+            .map_err(Problem::of_change)?;
+        Ok(action::result(kind, &reply.outcome?)?)
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use client::key::{self, Secret};
 use client::report::Failure;
 use client::usage::name_in_ledger;
-use client::{ClientError, Connection, escaped};
+use client::{Connection, escaped};
 use ledger::action::text::{base64, from_uuid, hex};
 use ledger::action::{self, Type, canonical_json};
 use ledger::{Asset, Kind, MarketRules, Name, Reply, Symbol};
@@ -33,8 +33,8 @@ impl SigningAccount {
                 name,
                 secret: key::make(&dir, name)?,
             };
-            if account
-                .own_key(connection)?
+            if connection
+                .signing_key(name, &account.secret)?
                 .is_none_or(|key| key["login"].is_null())
             {
                 register(connection, name, Map::new())?;
@@ -44,21 +44,6 @@ impl SigningAccount {
             name,
             secret: key::load(&dir, name)?,
         })
-    }
-
-    /// The ledger's record of this key; `None` if it cannot sign for the account.
-    pub fn own_key(&self, connection: &mut Connection) -> Result<Option<Value>, Failure> {
-        let info = match connection.view(&format!("accounts/{}", self.name)) {
-            Err(ClientError::Ledger(_)) => return Ok(None),
-            view => view?.body,
-        };
-        let pubkey = hex(&action::public_key(&self.secret));
-        Ok(info["keys"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .find(|key| key["pubkey"] == pubkey.as_str())
-            .cloned())
     }
 
     /// Fills in the computed arguments, signs the action and sends it to the ledger.
@@ -78,11 +63,7 @@ impl SigningAccount {
         add_decimals(connection, kind, &mut arguments);
         self.sign_arguments(connection, kind, &mut arguments)?;
         let body = encode(kind, &arguments)?;
-        let last_nonce = self
-            .own_key(connection)?
-            .and_then(|key| plain(&key["last_nonce"]).parse().ok())
-            .unwrap_or(0);
-        Ok(connection.sign(self.name, &self.secret, kind, &body, last_nonce)?)
+        Ok(connection.sign(self.name, &self.secret, kind, &body)?)
     }
 
     /// The ledger's record of the account.
@@ -255,12 +236,14 @@ pub fn register(
     ]);
     let account = SigningAccount { name, secret };
     let kind = Kind::RegisterAccount;
-    let reply = connection.sign(name, &account.secret, kind, &encode(kind, &arguments)?, 0)?;
+    let reply = connection.sign(name, &account.secret, kind, &encode(kind, &arguments)?)?;
 
     let tid = match reply.outcome {
         Ok(returned) => action::result(kind, &returned)?["tid"].clone(),
         Err(rejection) => match account.info(connection) {
-            Ok(info) if account.own_key(connection)?.is_some() => info["tid"].clone(),
+            Ok(info) if connection.signing_key(name, &account.secret)?.is_some() => {
+                info["tid"].clone()
+            }
             Ok(_) if rejection.code == "pubkey_exists" => {
                 let hint = format!(
                     "Delete {}; the next command makes a new key",
