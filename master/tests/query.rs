@@ -11,8 +11,8 @@ use wire::query::{
 use wire::record::{ChunkCounts, ChunkRecord, InputCounts, JobRecord, NodeInputs, StoredFile};
 use wire::survey::{Survey, Unreachable};
 use wire::{
-    Cause, ChunkState, Duration, ErrorCode, FixedPart, JobId, JobState, NodeState, Record, Role,
-    WorkerSurvey,
+    Cause, ChunkState, Duration, ErrorCode, FixedPart, JobId, JobState, LoadBalancerHeartbeat,
+    NodeId, NodeState, Record, Role, WorkerSurvey, Writer,
 };
 
 /// Returns the items of a page, and the key of the next one, or 0.
@@ -563,7 +563,7 @@ fn nodes_without_heartbeats_are_lost() {
     let balancer = |state| ("loadbalancer-b1".to_owned(), state, false, true);
     assert_eq!(
         nodes(&mut master),
-        [w1(NodeState::Up), m1.clone(), balancer(NodeState::Up)]
+        [w1(NodeState::Unready), m1.clone(), balancer(NodeState::Up)]
     );
     master.wait(Duration::from_secs(4));
     master.receives(BALANCER_PEER, balancer_heartbeat(boot(1), 1, &[]));
@@ -572,6 +572,43 @@ fn nodes_without_heartbeats_are_lost() {
         nodes(&mut master),
         [w1(NodeState::Lost), m1, balancer(NodeState::Up)]
     );
+}
+
+/// The state of `W1` after a heartbeat of the primary load balancer.
+fn state_after_heartbeat(master: &mut Scenario, index: u64, unready: &[NodeId]) -> NodeState {
+    let fixed = LoadBalancerHeartbeat {
+        boot: boot(1),
+        epoch: 1,
+        index,
+        num_unready: unready.len() as u32,
+        ..LoadBalancerHeartbeat::DEFAULT
+    };
+    let frame = fixed.frame(BALANCER, &Writer::new().plain(unready).bytes);
+    master.receives(BALANCER_PEER, frame);
+
+    let (nodes, _) = ask(master, ListNodes::default());
+    nodes[0].state
+}
+
+#[test]
+fn each_boot_of_a_worker_is_up_only_when_the_primary_knows_and_reaches_it() {
+    let master = &mut a_master().build();
+    master.makes_primary(1);
+
+    for start in [1, 2] {
+        master.registers(W1_PEER, &a_node(W1, Role::Worker, start));
+        let index = master.core.state().index;
+
+        assert_eq!(
+            state_after_heartbeat(master, index - 1, &[]),
+            NodeState::Unready
+        );
+        assert_eq!(
+            state_after_heartbeat(master, index, &[W1]),
+            NodeState::Unready
+        );
+        assert_eq!(state_after_heartbeat(master, index, &[]), NodeState::Up);
+    }
 }
 
 #[test]

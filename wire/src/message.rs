@@ -287,7 +287,8 @@ messages! {
         index: u64;
         workers_seen: u32;
         num_suspects: u32;
-    } body "`num_suspects` uuids of workers on which the chunks of an account keep failing, unlike on others. Then the record `Suspicions`: the sold workers on which the jobs of one buyer do so."
+        num_unready: u32;
+    } body "`num_suspects` uuids of workers on which the chunks of an account keep failing, unlike on others. Then, from the primary, `num_unready` uuids of the workers that are registered at `index` but do not answer its commands. Then the record `Suspicions`: the sold workers on which the jobs of one buyer do so."
 
     /// Answers heartbeats.
     17 LeaderHeartbeat "leader_heartbeat" from [Master] min 58 {
@@ -305,6 +306,8 @@ messages! {
         must_restart: bool;
         /// The receiver is a worker that the log names as the holder of chunks. It must send a `lease_request`.
         is_holder: bool;
+        /// The receiver is a worker that answers the commands of the primary load balancer.
+        is_ready: bool;
     } body "From the leader to a load balancer: the record `RecentUse`. Otherwise none."
 
     /// Submits a job. Its uuid makes retries safe: a repeated submit is the same job.

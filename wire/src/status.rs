@@ -167,8 +167,8 @@ numbered!(
 );
 
 numbered!(
-    /// State of a node, as recorded by the masters.
-    NodeState: u8 { Up = 0 "up", Draining = 1 "draining", Lost = 2 "lost" }
+    /// State of a node, as recorded by the masters. An unready worker is alive, but no primary load balancer can assign chunks to it.
+    NodeState: u8 { Up = 0 "up", Draining = 1 "draining", Lost = 2 "lost", Unready = 3 "unready" }
 );
 
 numbered!(

@@ -5,7 +5,7 @@
 //! `inputs`, `runs`, `outputs` and `streams` each have their own state; the other modules serve them.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -82,7 +82,7 @@ pub fn remove_scratch(config: &Config) -> io::Result<()> {
 
 /// Runs a worker until SIGTERM or SIGINT, and ends everything that it started.
 ///
-/// Once the worker is up, it prints `ready: ENDPOINT` to standard output, or that it binds none.
+/// Once it can get work, it prints `ready: ENDPOINT` to standard output, or that it binds none.
 pub fn run(config: &Config) -> Result<(), ShellError> {
     Directory::check_own(&config.dir)?;
     let user_id_first = user_ids::first_id(config)?;
@@ -129,6 +129,10 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         .map_err(cannot_start_threads)?;
 
     while !stop.requested() && !shell.core.is_over() && membership.is_ok() {
+        if let Some(line) = shell.ready_line.take_if(|_| shell.core.is_ready()) {
+            // The reader may be gone by now, which must not end the worker.
+            let _ = writeln!(io::stdout(), "{line}");
+        }
         if let Some(outcome) = health.as_ref().and_then(health::HealthCheck::change) {
             shell.step(Event::HealthChecked {
                 failure: outcome.err().map(|failure| failure.to_string()),
@@ -217,6 +221,8 @@ enum Pending {
 
 struct Shell {
     core: Worker,
+    /// The line to print when the worker is ready. `None` once it is printed.
+    ready_line: Option<String>,
     endpoint: Endpoint,
     clock: Clock,
     /// Time at the start of this turn of the loop.

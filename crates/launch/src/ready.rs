@@ -26,7 +26,8 @@ pub fn can_run(connection: &mut Connection, expected: &[NodeId]) -> Result<bool,
     let is_up = |id: &NodeId| {
         nodes
             .iter()
-            .any(|node| node.node == *id && node.state != NodeState::Lost && !node.is_learner)
+            .filter(|node| matches!(node.state, NodeState::Up | NodeState::Draining))
+            .any(|node| node.node == *id && !node.is_learner)
     };
     let has_primary = nodes
         .iter()

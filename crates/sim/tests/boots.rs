@@ -111,3 +111,25 @@ fn empty_request_fills_a_gap_in_the_sequence() {
     assert_eq!(cluster.runs(canceled, 0).len(), 0);
     assert_eq!(cluster.history(next, 0), [(w1, 1)]);
 }
+
+#[test]
+fn a_worker_is_ready_only_while_it_can_get_work() {
+    let mut cluster = Scenario::with_workers(1);
+    let w1 = cluster.world.worker(1);
+    let is_ready = |cluster: &Scenario| cluster.worker(w1).core.is_ready();
+
+    let inventories = cluster.hold(w1, LOAD_BALANCER, Kind::Inventory);
+    cluster.crash(w1);
+    cluster.restart(w1);
+    cluster.run(2 * SECOND + SECOND / 4);
+    assert!(!is_ready(&cluster));
+
+    // The leader does not wait for the worker's next heartbeat.
+    cluster.release(inventories);
+    cluster.run(SECOND / 2);
+    assert!(is_ready(&cluster));
+
+    cluster.cut(w1, LOAD_BALANCER);
+    cluster.run(5 * SECOND);
+    assert!(!is_ready(&cluster));
+}

@@ -216,7 +216,7 @@ fn parse_states(list: &str) -> Result<Vec<(&'static str, &'static str)>, Failure
 pub fn state_of(node: &NodeRecord) -> (&'static str, &'static str) {
     let [idle, mixed, allocated, drained, down] = STATES;
     match node.state {
-        NodeState::Lost => down,
+        NodeState::Lost | NodeState::Unready => down,
         NodeState::Draining => drained,
         _ if node.health.failure.is_some() => drained,
         _ if node.health.chunks_running == 0 => idle,
@@ -229,6 +229,7 @@ pub fn state_of(node: &NodeRecord) -> (&'static str, &'static str) {
 fn reason(node: &NodeRecord) -> Option<String> {
     match node.state {
         NodeState::Lost => Some("Not responding".into()),
+        NodeState::Unready => Some("No load balancer".into()),
         NodeState::Draining => Some("drained".into()),
         _ => Some(printable(node.health.failure.as_ref()?.as_bytes())),
     }

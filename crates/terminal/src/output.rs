@@ -138,7 +138,7 @@ impl Output {
         let code = match word {
             "finished" | "up" => "32",
             "failed" | "aborted" | "lost" => "31",
-            "canceled" | "stopping" | "draining" => "33",
+            "canceled" | "stopping" | "draining" | "unready" => "33",
             "running" => "36",
             _ => return padded,
         };

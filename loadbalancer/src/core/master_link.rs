@@ -11,6 +11,8 @@ use super::{Action, CoreConfig, LoadBalancer, Timer};
 
 /// Maximum number of suspect workers in one heartbeat, and of the suspicions of buyers.
 const SUSPECTS_MAX: usize = 1024;
+/// Maximum number of unready workers in one heartbeat. They take half of a frame.
+const UNREADY_MAX: usize = 65_536;
 
 pub(super) fn link(config: &CoreConfig, now: Instant) -> MasterLink {
     let hello = NodeHello {
@@ -71,6 +73,19 @@ impl LoadBalancer {
         }
     }
 
+    /// The workers that do not answer the commands of this primary.
+    fn unready_workers(&self) -> Vec<NodeId> {
+        if self.primary.is_none() {
+            return Vec::new();
+        }
+        self.workers
+            .values()
+            .filter(|worker| !self.is_responsive(worker))
+            .map(|worker| worker.node)
+            .take(UNREADY_MAX)
+            .collect()
+    }
+
     /// Sends a heartbeat to every master, since any of them may lead next and should know this boot
     /// by then.
     pub(super) fn send_heartbeat(&mut self) {
@@ -99,16 +114,20 @@ impl LoadBalancer {
         suspects.truncate(SUSPECTS_MAX);
         suspicions.all.truncate(SUSPECTS_MAX);
 
+        let unready = self.unready_workers();
         let heartbeat = LoadBalancerHeartbeat {
             boot: self.config.boot,
             epoch: self.epoch().unwrap_or(0),
             index: self.log.index,
             workers_seen: self.connected.len() as u32,
             num_suspects: suspects.len() as u32,
+            num_unready: unready.len() as u32,
             ..LoadBalancerHeartbeat::DEFAULT
         };
         let mut body = Writer::new();
-        body.plain(&suspects[..]).raw(&suspicions.to_record());
+        body.plain(&suspects[..])
+            .plain(&unready[..])
+            .raw(&suspicions.to_record());
         let frame = heartbeat.frame(self.config.node, &body.bytes);
 
         let send = |to| Action::Send {

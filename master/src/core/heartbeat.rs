@@ -4,7 +4,7 @@ use wire::health::{DiskSpace, DiskState};
 use wire::record::{ChunkItem, NodeRecord, holding};
 use wire::running::{RunningChunk, decode_running};
 use wire::{
-    BootNonce, ChunkRange, Duration, ErrorCode, FixedPart, JobId, Kind, LeaderHeartbeat,
+    BootNonce, ChunkRange, Duration, ErrorCode, FixedPart, Instant, JobId, Kind, LeaderHeartbeat,
     LoadBalancerHeartbeat, NodeId, PeerId, Record, RequeueChunk, Role, WorkerStatus,
 };
 
@@ -173,6 +173,9 @@ impl Core {
             Ok(true) => {
                 self.outputs.on_contact(fixed.header.sender(), from);
                 self.consider_epoch(turn.now);
+                for (worker, peer) in self.presence.take_joined(&self.state.epoch) {
+                    self.send_heartbeat(worker, peer, turn);
+                }
             }
             Ok(false) => {}
             Err(error) => {
@@ -227,6 +230,15 @@ impl Core {
         }
     }
 
+    /// True if the node is a worker that answers the commands of a live primary load balancer.
+    pub(super) fn is_ready_worker(&self, record: &NodeRecord, now: Instant) -> bool {
+        let epoch = &self.state.epoch;
+        let grace = self.config.timings.grace_ms;
+        record.role == Role::Worker
+            && self.presence.is_alive(epoch.load_balancer, now, grace)
+            && self.presence.is_responsive(record.node, epoch)
+    }
+
     fn send_heartbeat(&self, node: NodeId, to: PeerId, turn: &mut Turn<'_>) {
         let record = self.state.nodes.get(&node);
         let holder = WorkerBoot {
@@ -243,6 +255,7 @@ impl Core {
             // The next boot gets no heartbeat before it has registered.
             must_restart: record.is_some_and(|record| record.is_restarting),
             is_holder: self.state.held.contains_key(&holder),
+            is_ready: record.is_some_and(|record| self.is_ready_worker(record, turn.now)),
             ..LeaderHeartbeat::DEFAULT
         };
 

@@ -653,6 +653,12 @@ impl Core {
             if let ReplyKind::NodeWelcome { node, boot } = reply.reply {
                 // The node was unknown when its first `node_hello` arrived.
                 self.presence.on_contact(&self.state, node, boot, turn.now);
+
+                let role = self.state.nodes.get(&node).map(|record| record.role);
+                if let (Some(Role::Worker), Some(peer)) = (role, reply.to) {
+                    self.presence
+                        .on_worker_registered(node, peer, self.watchers.last());
+                }
             }
             if reply.key == RequestKey::Archive {
                 self.on_archived(turn);

@@ -12,7 +12,7 @@ use wire::survey::{NodeSurvey, Survey};
 use wire::suspicion::{Suspicion, Suspicions};
 use wire::{
     BootNonce, ChunkRange, DecodeError, Duration, Instant, JobId, LoadBalancerHeartbeat, NodeId,
-    Reader, Record, Role, WallTime, WorkerStatus, WorkerSurvey,
+    PeerId, Reader, Record, Role, WallTime, WorkerStatus, WorkerSurvey,
 };
 
 use super::entry::RunningRange;
@@ -27,6 +27,8 @@ pub(super) struct Presence {
     contacts: BTreeMap<NodeId, Contact>,
     load_balancers: BTreeMap<NodeId, BalancerView>,
     workers: BTreeMap<NodeId, WorkerRuns>,
+    /// The workers that have registered with this master, and have not been ready since.
+    joining: BTreeMap<NodeId, JoiningWorker>,
     /// The workers that run chunks, by the time at which the first of their runs expires.
     busy: BTreeSet<(Instant, NodeId)>,
     /// All runs by job and chunk, each with its worker.
@@ -41,6 +43,13 @@ pub(super) struct Presence {
     disks: BTreeMap<NodeId, DiskState>,
     /// The disk space in the last heartbeat of each worker and storage node.
     spaces: BTreeMap<NodeId, DiskSpace>,
+}
+
+#[derive(Debug)]
+struct JoiningWorker {
+    peer: PeerId,
+    /// The log index from which a load balancer knows this boot.
+    index: u64,
 }
 
 /// The last heartbeat of a worker.
@@ -98,6 +107,8 @@ pub(super) struct BalancerView {
     pub index: u64,
     /// Number of workers that are connected to it.
     pub workers_seen: u32,
+    /// The workers that it knows, but that do not answer its commands.
+    unready: BTreeSet<NodeId>,
     /// The workers on which chunks keep failing, unlike on others.
     pub suspects: BTreeSet<NodeId>,
     /// The sold workers on which the jobs of one buyer do so.
@@ -332,6 +343,7 @@ impl Presence {
         }
 
         self.contacts.remove(&worker);
+        self.joining.remove(&worker);
         self.inputs.remove(&worker);
         self.surveys.remove(&worker);
         self.disks.remove(&worker);
@@ -361,6 +373,7 @@ impl Presence {
             .iter()
             .copied()
             .collect();
+        let unready = from.slice::<NodeId>(fixed.num_unready as usize)?;
         let suspicions = Suspicions::from_record(from.rest())?;
 
         self.on_contact(state, node, boot, now);
@@ -379,6 +392,7 @@ impl Presence {
                     epoch,
                     index,
                     workers_seen,
+                    unready: unready.iter().copied().collect(),
                     suspects,
                     suspicions: suspicions.all.into_iter().collect(),
                 },
@@ -458,6 +472,34 @@ impl Presence {
     pub(super) fn primary(&self, epoch: &Epoch) -> Option<&BalancerView> {
         self.balancer(epoch.load_balancer, epoch.boot)
             .filter(|view| view.epoch == epoch.number)
+    }
+
+    /// Records that the log has registered a worker at `index`.
+    pub(super) fn on_worker_registered(&mut self, worker: NodeId, peer: PeerId, index: u64) {
+        self.joining.insert(worker, JoiningWorker { peer, index });
+    }
+
+    /// True if a registered worker answers the commands of the primary load balancer, according to
+    /// the primary's last heartbeat.
+    pub(super) fn is_responsive(&self, worker: NodeId, epoch: &Epoch) -> bool {
+        let index = self.joining.get(&worker).map_or(0, |joining| joining.index);
+        self.primary(epoch)
+            .is_some_and(|view| index <= view.index && !view.unready.contains(&worker))
+    }
+
+    /// Returns the workers that have become ready for the first time, with their connections.
+    pub(super) fn take_joined(&mut self, epoch: &Epoch) -> Vec<(NodeId, PeerId)> {
+        let joined: Vec<(NodeId, PeerId)> = self
+            .joining
+            .iter()
+            .filter(|(worker, _)| self.is_responsive(**worker, epoch))
+            .map(|(worker, joining)| (*worker, joining.peer))
+            .collect();
+
+        for (worker, _) in &joined {
+            self.joining.remove(worker);
+        }
+        joined
     }
 
     /// All runs of these chunks, in the order of the chunks.

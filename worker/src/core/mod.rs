@@ -138,6 +138,8 @@ pub struct Worker {
     /// See `Survey::health_failure`.
     health_failure: Option<String>,
     disk_space: DiskSpace,
+    /// See `LeaderHeartbeat::is_ready`.
+    is_ready: bool,
     is_stopping: bool,
     /// True while an operator wants this worker to finish its runs and restart.
     must_restart: bool,
@@ -189,6 +191,7 @@ impl Worker {
             is_disk_stalled: false,
             health_failure: None,
             disk_space: DiskSpace::default(),
+            is_ready: settings.masters.is_empty(),
             is_stopping: false,
             must_restart: false,
             lifetime: EndStage::Running,
@@ -316,6 +319,12 @@ impl Worker {
 
     pub fn node(&self) -> NodeId {
         self.settings.node
+    }
+
+    /// True if the leader has confirmed that the primary load balancer reaches this worker, or if
+    /// there are no masters.
+    pub fn is_ready(&self) -> bool {
+        self.is_ready
     }
 
     /// CPUs offered to chunks.
@@ -446,6 +455,7 @@ impl Worker {
                 self.on_restart_order(heartbeat.must_restart, actions);
                 if heartbeat.is_leader {
                     self.lease.is_holder = heartbeat.is_holder;
+                    self.is_ready = heartbeat.is_ready;
                 }
             }
             ToWorker::LeaseReply(reply, body) => self.on_lease_reply(&reply, body, now, actions),

@@ -74,8 +74,7 @@ pub(super) fn open_directories(
 }
 
 impl Shell {
-    /// Finds out what this machine offers, starts the slots and the helper threads, and prints that
-    /// the worker is ready.
+    /// Finds out what this machine offers, and starts the slots and the helper threads.
     pub(super) fn open(
         mut startup: Startup<'_>,
         mut endpoint: Endpoint,
@@ -152,10 +151,11 @@ impl Shell {
         settings.offer.isolates = runs.isolates;
         settings.offer.copies_views = runs.copies_views();
         settings.offer.host = announced_host(&announcer, &control);
-        print_ready(config, &settings);
+        tracing::info!(%node, slots = settings.slots, dir = %config.dir.display(), "worker has started");
 
         let fixed = settings.load_balancers.clone();
         Ok(Self {
+            ready_line: Some(ready_line(&settings)),
             core: Worker::new(settings, now),
             endpoint,
             clock,
@@ -281,12 +281,11 @@ fn serves_one_account(config: &Config, level: SandboxLevel) -> Result<bool, Stri
     Ok(serves_one_account)
 }
 
-fn print_ready(config: &Config, settings: &CoreConfig) {
-    tracing::info!(node = %settings.node, slots = settings.slots, dir = %config.dir.display(), "worker is up");
+fn ready_line(settings: &CoreConfig) -> String {
     if settings.endpoint.is_empty() {
-        println!("ready: this worker has no port");
+        "ready: this worker has no port".into()
     } else {
-        println!("ready: {}", settings.endpoint);
+        format!("ready: {}", settings.endpoint)
     }
 }
 

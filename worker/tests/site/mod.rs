@@ -181,7 +181,7 @@ impl Site {
         );
         std::fs::write(self.path("worker.toml"), settings).expect("written");
 
-        let mut child = Command::new(env!("CARGO_BIN_EXE_zg-worker"))
+        let child = Command::new(env!("CARGO_BIN_EXE_zg-worker"))
             .arg(self.path("worker.toml"))
             .env("ZG_LOG", "warn")
             // Does not exist unless a test creates it.
@@ -189,18 +189,19 @@ impl Site {
             .stdout(Stdio::piped())
             .spawn()
             .expect("started");
-
-        let mut line = String::new();
-        BufReader::new(child.stdout.take().expect("piped"))
-            .read_line(&mut line)
-            .expect("it prints that it is ready");
-        assert!(line.starts_with("ready:"), "{line:?}");
         Running { child }
     }
 
     /// Starts a worker whose only peer is one load balancer.
     pub fn start_alone(&self) -> Running {
-        self.start(&format!("loadbalancers = {}", self.load_balancer.server()))
+        let mut running = self.start(&format!("loadbalancers = {}", self.load_balancer.server()));
+
+        let mut line = String::new();
+        BufReader::new(running.child.stdout.take().expect("piped"))
+            .read_line(&mut line)
+            .expect("it prints that it is ready");
+        assert!(line.starts_with("ready:"), "{line:?}");
+        running
     }
 
     /// Starts a worker of a cluster.

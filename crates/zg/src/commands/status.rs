@@ -100,7 +100,7 @@ fn files_text(status: &StatusRecord) -> String {
 }
 
 /// One line for each kind of trouble, with the nodes that have it.
-fn troubled_nodes(status: &StatusRecord, nodes: &[NodeRecord]) -> [(&'static str, String); 8] {
+fn troubled_nodes(status: &StatusRecord, nodes: &[NodeRecord]) -> [(&'static str, String); 9] {
     let lost = nodes
         .iter()
         .filter(|node| node.state == NodeState::Lost)
@@ -108,6 +108,7 @@ fn troubled_nodes(status: &StatusRecord, nodes: &[NodeRecord]) -> [(&'static str
     let draining = nodes
         .iter()
         .filter(|node| node.state == NodeState::Draining);
+    let unready = nodes.iter().filter(|node| node.state == NodeState::Unready);
     let unhealthy = nodes.iter().filter(|node| node.health.failure.is_some());
     let suspect = nodes.iter().filter(|node| node.health.is_suspect);
 
@@ -129,6 +130,7 @@ fn troubled_nodes(status: &StatusRecord, nodes: &[NodeRecord]) -> [(&'static str
     [
         ("lost", listed(lost)),
         ("draining", listed(draining.map(name))),
+        ("unready", listed(unready.map(name))),
         ("unhealthy", listed(unhealthy.map(name))),
         ("suspect", listed(suspect.map(name))),
         ("full disks", listed(full.map(name))),

@@ -53,9 +53,18 @@ impl Core {
         let is_up = is_leader
             || self.awaits_contact(record.node, now)
             || self.presence.is_alive(record.node, now, grace);
+        let is_unready = record.role == Role::Worker && !self.is_ready_worker(record, now);
+        let state = if !is_up {
+            NodeState::Lost
+        } else if is_unready && record.state == NodeState::Up {
+            NodeState::Unready
+        } else {
+            record.state
+        };
+
         let epoch = &self.state.epoch;
         NodeRecord {
-            state: if is_up { record.state } else { NodeState::Lost },
+            state,
             is_leader,
             is_learner,
             is_primary: record.role == Role::LoadBalancer

@@ -206,7 +206,10 @@ fn obstacle(
     if worker.health.disk != DiskState::Ok {
         return Some(format!("its disk is {}", worker.health.disk.word()));
     }
-    if worker.state != NodeState::Up || worker.is_restarting || worker.health.failure.is_some() {
+    if matches!(worker.state, NodeState::Draining | NodeState::Lost)
+        || worker.is_restarting
+        || worker.health.failure.is_some()
+    {
         return Some(format!("it is {}", state_word(worker)));
     }
 

@@ -194,7 +194,8 @@ fn is_new_boot(record: &NodeRecord, earlier_boot: Option<BootNonce>) -> bool {
     record.state != NodeState::Lost && !record.has_left && Some(record.boot) != earlier_boot
 }
 
-/// Waits until a worker has dialed the addresses of the cluster.
+/// Waits until a worker has dialed the addresses of the cluster, and can get work unless it has
+/// found one unreachable.
 pub fn wait_for_survey(
     connection: &mut Connection,
     node: NodeId,
@@ -202,7 +203,11 @@ pub fn wait_for_survey(
     let deadline = connection.clock().now() + SURVEY_TIMEOUT;
     loop {
         let survey = connection.survey_of(node)?;
-        if survey.as_ref().is_some_and(|it| it.has_dialed) || connection.clock().now() >= deadline {
+        let is_ready = record_of(connection, node).is_some_and(|it| it.state != NodeState::Unready);
+        let is_settled = survey
+            .as_ref()
+            .is_some_and(|it| it.has_dialed && (is_ready || !it.unreachable.is_empty()));
+        if is_settled || connection.clock().now() >= deadline {
             return Ok(survey);
         }
         thread::sleep(POLL_INTERVAL);
