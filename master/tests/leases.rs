@@ -1,11 +1,13 @@
 //! A leased chunk has one holder, whatever the order in which requests reach the log.
 
 use master::core::entry::{GiveUp, LeaseList};
-use wire::record::{ChunkItem, holding};
-use wire::{ChunkRange, ChunkState, NodeId, Role};
+use wire::query::{GetJob, ListChunks, ListNodes, Paging};
+use wire::record::{ChunkItem, holding, records_bytes};
+use wire::{ChunkRange, ChunkState, FixedPart, JobState, LeaseRequest, NodeId, Role};
 
 use crate::apply::Replica;
 use crate::scenario::frames::*;
+use crate::scenario::*;
 
 const WAIT_MS: u64 = 300_000;
 
@@ -101,4 +103,36 @@ fn a_leader_with_a_shorter_setting_waits_as_long_as_the_log_says() {
         replica.state.jobs[&J1].ended_state(0),
         Some(ChunkState::Failed)
     );
+}
+
+#[test]
+fn a_leased_chunk_is_running_before_any_heartbeat() {
+    let mut spec = a_spec(2);
+    spec.retry.crash_limit = 1;
+    let mut master = a_master().build();
+    master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
+    master.receives(CLIENT_PEER, submit(1, J1, &spec));
+
+    let item = ChunkItem::new(J1, ChunkRange::one(0), 1, holding::QUEUED);
+    let request = LeaseRequest {
+        request: 1,
+        boot: boot(1),
+        num_items: 1,
+        ..LeaseRequest::DEFAULT
+    };
+    master.receives_frames(&[(W1_PEER, request.frame(W1, records_bytes(&[item])))]);
+
+    let job = master.asks(GetJob { job: J1 }).unwrap();
+    assert_eq!(job.state, JobState::Running);
+    assert_eq!((job.counts.running, job.counts.waiting), (1, 1));
+    assert!(job.started_at >= Some(job.submitted_at));
+
+    let page = Paging::default();
+    let chunks = master.asks(ListChunks { job: J1, page }).unwrap().items;
+    assert_eq!(chunks[0].state, ChunkState::Running);
+    assert_eq!(chunks[0].node, Some(W1));
+    assert_eq!(chunks[1].state, ChunkState::Waiting);
+
+    let nodes = master.asks(ListNodes::default()).unwrap().items;
+    assert_eq!(nodes[0].health.chunks_running, 1);
 }

@@ -875,3 +875,26 @@ fn a_repeated_request_sends_its_signal_once() {
         ["master: signaled 7: true"]
     );
 }
+
+#[test]
+fn starts_are_reported_at_once_until_there_are_many() {
+    let delay = Duration::from_millis(2);
+    let mut worker = a_worker()
+        .slots(20)
+        .with(|settings| settings.start_report_delay = delay)
+        .build();
+    let is_report = |action: &String| action.starts_with("master: idle");
+
+    let mut reported = Vec::new();
+    for chunk in 0..20 {
+        worker.assign(u64::from(chunk) + 1, job(J1), chunk, 1);
+        let sent = worker.wait(delay);
+        if sent.iter().any(is_report) {
+            reported.push(chunk);
+        }
+    }
+    assert_eq!(reported, Vec::from_iter(0..9));
+
+    let later = worker.wait(Duration::from_millis(250));
+    assert_eq!(later.into_iter().filter(is_report).count(), 1);
+}

@@ -14,7 +14,7 @@ use crate::{ClientError, Connection};
 /// Time after which a request is repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for chunks to be listed as running. Until its worker's next heartbeat, a
-/// started chunk is still listed as waiting.
+/// started chunk without a lease is still listed as waiting.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 const START_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 

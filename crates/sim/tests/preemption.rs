@@ -1,6 +1,7 @@
 //! Preemptible chunks use any idle room, and give it up when another chunk then fits.
 
 use sim::client::{JobPlan, tenants};
+use sim::process::Ending;
 use sim::scenario::Scenario;
 use wire::quota::LimitKind;
 use wire::{ChunkState, JobId};
@@ -92,4 +93,22 @@ fn they_never_preempt_and_count_as_use() {
     cluster.submit(of(bob, array(9, 1.0, 3.0)));
     let job = cluster.submit(of(ann, array(1, 1.0, 1.0)));
     assert_starts(&mut cluster, job, since, 9.0);
+}
+
+#[test]
+fn a_chunk_gets_its_lease_only_when_its_victim_has_ended() {
+    let mut cluster = cluster_of(1, 1);
+    let victim = cluster.submit(preemptible(array(1, 1.0, 20.0)));
+    cluster.until_started(victim, 0, 1);
+
+    let mut plan = array(1, 1.0, 1.0);
+    plan.spec.retry.crash_limit = 1;
+    let job = cluster.submit(plan);
+    cluster.until("the chunk is leased", |cluster| {
+        !cluster.master().core.state().jobs[&job].holders.is_empty()
+    });
+
+    let (_, ending) = cluster.runs(victim, 0)[0].ended.expect("it has ended");
+    assert_ne!(ending, Ending::Succeeded);
+    cluster.until_started(job, 0, 1);
 }

@@ -275,7 +275,7 @@ impl Core {
 
             let mut runs: Vec<_> = self
                 .presence
-                .runs_of(job, job.range())
+                .reported_runs_of(job, job.range())
                 .into_values()
                 .collect();
             runs.sort_by_key(|run| run.started_at);

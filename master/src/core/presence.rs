@@ -16,7 +16,7 @@ use wire::{
 };
 
 use super::entry::RunningRange;
-use super::state::{AcceptedJob, Epoch, State};
+use super::state::{AcceptedJob, Epoch, Holder, State, WorkerBoot};
 
 /// Maximum number of running chunks of one worker, so that a hostile one cannot fill the memory.
 pub(super) const STARTS_MAX: usize = 1 << 15;
@@ -60,7 +60,7 @@ struct WorkerRuns {
     runs: BTreeMap<(JobId, u32), ReportedRun>,
 }
 
-/// A chunk that runs, according to its worker.
+/// A chunk that runs, according to its worker or to its lease.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReportedRun {
     pub job: JobId,
@@ -80,6 +80,29 @@ pub(super) struct ReportedRun {
 }
 
 impl ReportedRun {
+    /// The run that a lease allows. `None` if the chunk has ended, or its gang is not complete.
+    fn of_lease(job: &AcceptedJob, chunk: u32, holder: &Holder) -> Option<Self> {
+        let started_at = if job.has_members() {
+            job.started_gang(chunk)?.started_at?
+        } else {
+            holder.since
+        };
+
+        job.open.contains(chunk).then_some(Self {
+            job: job.job,
+            chunk,
+            attempt: holder.attempt,
+            worker: holder.of.worker,
+            started_at,
+            load: None,
+            age: Duration::ZERO,
+            cpu_us: 0,
+            wait: Duration::from_millis(holder.wait_ms),
+            // Only the log ends a lease.
+            expires_at: Instant(u64::MAX),
+        })
+    }
+
     /// False if the chunk has ended, or was given to another worker since.
     pub(super) fn is_current(&self, job: &AcceptedJob) -> bool {
         job.open.contains(self.chunk) && job.tries.of(self.chunk).counts(self.worker, self.attempt)
@@ -514,9 +537,47 @@ impl Presence {
             .map(|(job, chunk, worker)| &self.workers[worker].runs[&(*job, *chunk)])
     }
 
-    /// The runs of a job that count, by chunk. If a chunk has two, this is the older one. Of a gang,
-    /// it is member 0.
+    /// The runs of live jobs on a worker, reported or leased, those of the newest jobs first.
+    pub(super) fn runs_on(&self, worker: NodeId, state: &State) -> Vec<ReportedRun> {
+        let boot = state
+            .nodes
+            .get(&worker)
+            .map_or(BootNonce::NONE, |it| it.boot);
+        let leased = state
+            .held_by(WorkerBoot { worker, boot })
+            .filter_map(|(job, chunk, holder)| ReportedRun::of_lease(job, chunk, holder));
+        let reported = self
+            .running_on(worker)
+            .filter(|run| state.jobs.get(&run.job).is_some_and(|job| job.is_live()));
+
+        let mut runs = BTreeMap::new();
+        for run in leased.chain(reported.copied()) {
+            runs.insert((run.job, run.chunk), run);
+        }
+        runs.into_values().rev().collect()
+    }
+
+    /// The running chunks of a job. A lease counts like a report, because its program starts before
+    /// any heartbeat can arrive.
     pub(super) fn runs_of(
+        &self,
+        job: &AcceptedJob,
+        within: ChunkRange,
+    ) -> BTreeMap<u32, ReportedRun> {
+        let mut runs = self.reported_runs_of(job, within);
+        for (chunk, holder) in job.holders_in(within) {
+            if job.is_led_by(chunk, holder.of.worker)
+                && let Some(run) = ReportedRun::of_lease(job, chunk, holder)
+            {
+                runs.entry(chunk).or_insert(run);
+            }
+        }
+        runs
+    }
+
+    /// The reported runs of a job that count, by chunk. If a chunk has two, this is the older one.
+    /// Of a gang, it is member 0.
+    pub(super) fn reported_runs_of(
         &self,
         job: &AcceptedJob,
         within: ChunkRange,

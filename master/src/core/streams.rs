@@ -222,7 +222,7 @@ impl Core {
 
     /// The worker and the attempt of a running chunk.
     fn run_of(&self, job: &AcceptedJob, chunk: u32) -> Option<(NodeId, u32)> {
-        let runs = self.presence.runs_of(job, ChunkRange::one(chunk));
+        let runs = self.presence.reported_runs_of(job, ChunkRange::one(chunk));
         runs.get(&chunk).map(|run| (run.worker, run.attempt))
     }
 

@@ -149,7 +149,7 @@ impl Worker {
             self.lease.is_cut_off |= self.queue.entries().any(is_overdue);
         }
 
-        self.update_claims();
+        self.update_claims(now);
         let mut claims = self.lease.claims.values();
         if self.lease.answered == self.lease.sent
             && (self.lease.has_news || claims.any(|claim| claim.state == ClaimState::Unsent))
@@ -158,8 +158,9 @@ impl Worker {
         }
     }
 
-    /// Drops the claims of chunks that have left the queue, and claims those that hold resources.
-    fn update_claims(&mut self) {
+    /// Drops the claims of chunks that have left the queue, and claims those that lack only a lease:
+    /// the masters show a leased chunk as running.
+    fn update_claims(&mut self, now: Instant) {
         let queue = &self.queue;
         self.lease.claims.retain(|(job, chunk), claim| {
             let mut queued = queue.within(*job, ChunkRange::one(*chunk));
@@ -179,7 +180,7 @@ impl Worker {
 
             let left = waiting
                 .entry(queued.job)
-                .or_insert(job.holding - job.running);
+                .or_insert_with(|| self.claim_count(queued, now));
             let room = LEASES_PER_REQUEST_MAX.saturating_sub(self.lease.claims.len());
             let count = queued.range.count.min(*left);
             *left -= count;
@@ -197,9 +198,23 @@ impl Worker {
         }
     }
 
+    /// Number of chunks to claim for the job of this entry.
+    fn claim_count(&self, queued: &Queued, now: Instant) -> u32 {
+        let job = self.jobs.at(queued.job).expect("it has chunks");
+        let waiting = job.holding - job.running;
+        if job.shape.has_members() {
+            // A member preempts other runs only when its gang is complete.
+            waiting
+        } else if self.may_start(queued, now) {
+            self.room_for(job).count_of(&job.need).min(waiting.into()) as u32
+        } else {
+            0
+        }
+    }
+
     /// Returns the refused chunks, and renews the lease. Call it at each heartbeat.
     pub(super) fn renew_lease(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        self.update_claims();
+        self.update_claims(now);
         let claims = &mut self.lease.claims;
         let refused: Vec<_> = claims
             .extract_if(.., |_, claim| claim.state == ClaimState::Refused)

@@ -29,9 +29,6 @@ const ALL_CHUNKS: ChunkRange = ChunkRange {
     count: u32::MAX,
 };
 
-/// Time from the start of a run whose input is streamed to the heartbeat that reports it.
-const STREAM_REPORT_DELAY: wire::Duration = wire::Duration::from_millis(2);
-
 impl Worker {
     pub(super) fn on_staged(&mut self, id: JobId) {
         if let Some(job) = self.jobs.at_mut(id) {
@@ -168,11 +165,7 @@ impl Worker {
                 .jobs
                 .at(self.queue.at(index).job)
                 .expect("a job with chunks is known");
-            let room = if job.need.is_preemptible {
-                self.room_for_preemptible()
-            } else {
-                self.slots.room()
-            };
+            let room = self.room_for(job);
             if room.count_of(&job.need) == 0 {
                 // A load balancer takes such a chunk back. In the original protocol nothing does,
                 // so smaller chunks must not overtake it.
@@ -186,6 +179,11 @@ impl Worker {
                 continue;
             }
 
+            if job.is_leased && !self.lease.allows(self.queue.at(index)) {
+                index += 1;
+                continue;
+            }
+
             let gpus = room.choose_devices(&job.need);
             self.start_chunk(index, gpus, now, actions);
         }
@@ -195,9 +193,9 @@ impl Worker {
         }
     }
 
-    /// True if the next of these queued chunks holds resources, has its files and its lease, and
-    /// would end before the worker does.
-    fn may_start(&self, queued: &Queued, now: Instant) -> bool {
+    /// True if the next of these queued chunks holds resources, has its files, and would end before
+    /// the worker does. It may still lack room and, unless it is a member of a gang, its lease.
+    pub(super) fn may_start(&self, queued: &Queued, now: Instant) -> bool {
         let job = self
             .jobs
             .at(queued.job)
@@ -207,8 +205,8 @@ impl Worker {
             && job.running < job.holding
             && self.has_room_for_copy(job)
             && self.ends_in_time(job, now)
-            && (!job.is_leased || self.lease.allows(queued))
-            && (!job.shape.has_members() || self.members.gang_of(queued).is_some())
+            && (!job.shape.has_members()
+                || self.lease.allows(queued) && self.members.gang_of(queued).is_some())
     }
 
     /// Starts the first chunk of the queue's entry at `index`, with these GPUs.
@@ -295,7 +293,7 @@ impl Worker {
         {
             // The leader opens the client's stream when it learns of the run.
             self.timers
-                .set_earlier(Timer::Heartbeat, now + STREAM_REPORT_DELAY);
+                .set_earlier(Timer::Heartbeat, now + self.settings.start_report_delay);
         }
         self.report_soon(now);
         if let Some(peer) = seed_peer {

@@ -148,8 +148,8 @@ pub struct Worker {
     inputs: InputCounts,
     survey: SurveyState,
     timers: TimerTable<Timer>,
-    /// Time of the last heartbeat.
-    heartbeat_at: Instant,
+    /// Time at which the leaky bucket that limits early heartbeats is empty.
+    reports_drained_at: Instant,
     /// The id of the last run.
     last_run: u64,
     ended: EndedCounts,
@@ -199,7 +199,7 @@ impl Worker {
             inputs: InputCounts::default(),
             survey: SurveyState::default(),
             timers,
-            heartbeat_at: now,
+            reports_drained_at: now,
             last_run: settings.left.len() as u64,
             ended: EndedCounts::default(),
             settings,

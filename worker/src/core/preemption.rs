@@ -11,6 +11,7 @@ use wire::{Instant, JobId};
 
 use super::Worker;
 use super::event::Action;
+use super::job::WorkerJob;
 use super::slots::StopReason;
 
 impl Worker {
@@ -71,9 +72,14 @@ impl Worker {
         starts
     }
 
-    /// The room that neither runs nor the waiting chunks of other jobs hold.
-    pub(super) fn room_for_preemptible(&self) -> WorkerRoom {
+    /// The room in which chunks of this job may start. Preemptible ones leave the room that the
+    /// waiting chunks of other jobs hold.
+    pub(super) fn room_for(&self, job: &WorkerJob) -> WorkerRoom {
         let mut room = self.slots.room();
+        if !job.need.is_preemptible {
+            return room;
+        }
+
         for (_, job) in self.jobs.all() {
             if !job.need.is_preemptible {
                 room.take(&job.need, job.holding - job.running);

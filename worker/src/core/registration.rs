@@ -1,7 +1,6 @@
 //! The worker's connections to the masters and to every load balancer listed in the settings or by
 //! the masters.
 
-use wire::Duration;
 use wire::change::NodeStep;
 use wire::record::NodeRecord;
 use wire::{
@@ -13,8 +12,10 @@ use super::event::Action;
 use super::settings::{CoreConfig, ServerAddress};
 use super::{Timer, Worker};
 
-/// Programs that start together are reported in one heartbeat.
-const START_REPORT_DELAY: Duration = Duration::from_millis(20);
+/// Number of heartbeats that starts may cause in one heartbeat interval, on average.
+const START_REPORTS_PER_INTERVAL: u32 = 4;
+/// A worker may save up the unused reports of this many intervals.
+const SAVED_INTERVALS_MAX: u32 = 2;
 
 /// A load balancer that this worker is connected to, or should be.
 #[derive(Debug)]
@@ -297,18 +298,25 @@ impl Worker {
         }
     }
 
-    /// Sends the next heartbeat early, so that the masters soon learn of a program that has
-    /// started.
+    /// Reports a start with an early heartbeat. If many programs start, a leaky bucket delays it,
+    /// so that short chunks cost no message each.
     pub(super) fn report_soon(&mut self, now: Instant) {
-        let earliest = self.heartbeat_at + self.settings.heartbeat_interval / 4;
-        self.timers
-            .set_earlier(Timer::Heartbeat, earliest.max(now + START_REPORT_DELAY));
+        let saved_max = self.settings.heartbeat_interval * SAVED_INTERVALS_MAX;
+        let earliest = self.reports_drained_at - saved_max;
+        self.timers.set_earlier(
+            Timer::Heartbeat,
+            earliest.max(now + self.settings.start_report_delay),
+        );
     }
 
     pub(super) fn on_heartbeat_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        self.timers
-            .set(Timer::Heartbeat, now + self.settings.heartbeat_interval);
-        self.heartbeat_at = now;
+        let interval = self.settings.heartbeat_interval;
+        self.timers.set(Timer::Heartbeat, now + interval);
+        let drained_at = self
+            .reports_drained_at
+            .clamp(now, now + interval * SAVED_INTERVALS_MAX);
+        self.reports_drained_at = drained_at + interval / START_REPORTS_PER_INTERVAL;
+
         self.check_activity(now);
         let (num_items, running) = self.running_body(now);
         let status = self.idle_status(num_items);

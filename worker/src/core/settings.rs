@@ -112,6 +112,8 @@ pub struct CoreConfig {
     pub room_delay: Duration,
     /// Minimum time between batches of results, unless no more results are expected.
     pub result_delay: Duration,
+    /// Programs that start within this time are reported in one heartbeat.
+    pub start_report_delay: Duration,
     /// Details and inputs of a job without chunks on this worker are kept this long.
     pub job_idle_max: Duration,
     /// Age at which storage receipts are no longer used. Storage nodes keep unrecorded uploads
@@ -158,6 +160,7 @@ impl CoreConfig {
             resend_interval_max: Duration::from_secs(5),
             grace_max: Duration::from_secs(120),
             room_delay: Duration::from_millis(50),
+            start_report_delay: Duration::from_millis(2),
             result_delay: Duration::from_millis(20),
             job_idle_max: Duration::from_secs(60),
             receipt_age_max: Duration::from_secs(1_800),

@@ -46,6 +46,8 @@ pub struct Builder {
 /// A worker with two slots, registered at log index 5, with two load balancers.
 pub fn a_worker() -> Builder {
     let mut settings = CoreConfig::new(ME, BootNonce(BOOT), 2);
+    // Most tests end their programs before then, and so need not expect a heartbeat.
+    settings.start_report_delay = Duration::from_millis(250);
     settings.masters = vec![(MASTER, address("master")), (MASTER2, address("master2"))];
     settings.load_balancers = vec![server("lb1"), server("lb2")];
     Builder {

@@ -100,7 +100,8 @@ impl Core {
     }
 
     pub(super) fn running_on(&self, by: Caller, list: &ListRunning) -> Page<ChunkOfJob> {
-        let running = self.presence.running_on(list.worker).filter_map(|run| {
+        let runs = self.presence.runs_on(list.worker, &self.state);
+        let running = runs.iter().filter_map(|run| {
             let job = self
                 .state
                 .jobs

@@ -202,9 +202,15 @@ impl Core {
     /// Number of chunks in each state, including running ones.
     pub(super) fn counts(&self, job: &AcceptedJob) -> ChunkCounts {
         let mut counts = job.counts();
-        // Heartbeats may be slightly stale. If a reported chunk has ended, assume that the next one
-        // runs, unless that one waits for another job.
-        let running = |job| self.presence.running_count(job);
+        let running = |job: &AcceptedJob| {
+            if job.settings.is_leased {
+                return self.presence.runs_of(job, job.range()).len() as u64;
+            }
+            // Heartbeats may be slightly stale. If a reported chunk has ended, assume that the next
+            // one runs, unless that one waits for another job.
+            self.presence.running_count(job)
+        };
+
         let copies = job.copies.iter().map(|copy| &self.state.jobs[copy]);
         let reported = copies.chain([job]).map(running).max().unwrap_or(0);
         counts.running = reported.min(counts.waiting - job.blocked_count());

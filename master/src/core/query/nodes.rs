@@ -100,9 +100,9 @@ impl Core {
             Role::Storage | Role::Worker | Role::Gateway | Role::Client => 0,
         };
 
-        let runs = || self.presence.running_on(record.node);
+        let runs = self.presence.runs_on(record.node, &self.state);
         let mut held = Resources::default();
-        for job in runs().filter_map(|run| self.state.jobs.get(&run.job)) {
+        for job in runs.iter().filter_map(|run| self.state.jobs.get(&run.job)) {
             let shape = job.shape();
             let mut resources = shape.resources();
             if shape.requirements.is_exclusive {
@@ -115,9 +115,9 @@ impl Core {
         NodeHealth {
             silent_ms: now.since(contact).as_millis() as u64,
             entries_behind,
-            chunks_running: runs().count() as u64,
+            chunks_running: runs.len() as u64,
             held,
-            load: load_of(runs()),
+            load: load_of(runs.iter()),
             disk: self.disk_of(record.node, now),
             failure: self.presence.health_failure(record).cloned(),
             space: self.presence.space(record.node),

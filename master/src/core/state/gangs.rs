@@ -79,6 +79,7 @@ impl State {
             attempt: report.attempt,
             wait_ms: list.wait_ms,
             request: list.number,
+            since: self.stamp,
         };
         let held = self.held.entry(holder.of).or_default();
         held.insert((report.job, chunk));

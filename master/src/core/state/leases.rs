@@ -88,6 +88,7 @@ impl State {
                 attempt: grant.attempt,
                 wait_ms: known.map_or(list.wait_ms, |known| known.wait_ms),
                 request: known.map_or(0, |known| known.request).max(list.number),
+                since: known.map_or(self.stamp, |known| known.since),
             };
 
             if known.is_none() {
@@ -230,6 +231,7 @@ impl State {
                     attempt: run.attempt,
                     wait_ms,
                     request: 0,
+                    since: self.stamp,
                 };
                 self.hold(cancel.job, chunk, holder);
             }

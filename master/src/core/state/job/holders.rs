@@ -27,6 +27,9 @@ pub struct Holder {
     /// Number of the last request that asked to start it. Only a later one can release it.
     #[bilrost(4)]
     pub request: u64,
+    /// Time at which it became the holder.
+    #[bilrost(5)]
+    pub since: WallTime,
 }
 
 /// Why a run no longer holds its chunk.
