@@ -9,13 +9,14 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags, RawDir, flistxattr, fstat};
 use rustix::io::Errno;
-use rustix::process::geteuid;
 use rustix::time::{ClockId, clock_gettime};
+
+use crate::namespace::is_root_of_machine;
 
 pub const DEFAULT_ACL: &CStr = c"system.posix_acl_default";
 
 /// The extended attributes that an overlay gives to each directory that it copies. They begin with
-/// `trusted.` for root, and with `user.` for others.
+/// `trusted.` for root of the machine, and with `user.` for others.
 const OVERLAY_ATTRIBUTES: [&str; 3] = ["overlay.origin", "overlay.impure", "overlay.uuid"];
 
 /// The state of a path where a directory is expected.
@@ -84,7 +85,7 @@ pub(crate) fn other_attributes(directory: &OwnedFd) -> Result<Vec<String>, Errno
 
     let is_usual = |name: &str| match name.split_once('.') {
         Some(("trusted", rest)) => OVERLAY_ATTRIBUTES.contains(&rest),
-        Some(("user", rest)) => OVERLAY_ATTRIBUTES.contains(&rest) && !geteuid().is_root(),
+        Some(("user", rest)) => OVERLAY_ATTRIBUTES.contains(&rest) && !is_root_of_machine(),
         Some(_) | None => name == "security.selinux",
     };
     let names = String::from_utf8_lossy(&list[..length]);

@@ -1,15 +1,16 @@
 //! User and mount namespaces, in which a process that is not root may mount file systems.
 //!
-//! A process that calls one of these functions must have only one thread.
+//! A process that enters a namespace must have only one thread.
 
 use std::ffi::CString;
 use std::fs;
 use std::io;
 use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountPropagationFlags, mount_change};
-use rustix::process::{getgid, getuid};
+use rustix::process::{geteuid, getgid, getuid};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 
 use crate::c_text::CText;
@@ -40,6 +41,16 @@ impl NamespaceFiles {
         move_into_link_name_space(user.as_fd(), Some(LinkNameSpaceType::User))?;
         move_into_link_name_space(mount.as_fd(), Some(LinkNameSpaceType::Mount))
     }
+}
+
+/// True for root of the initial user namespace. Root of another one may not set `trusted.`
+/// attributes.
+pub(crate) fn is_root_of_machine() -> bool {
+    /// `PROC_USER_INIT_INO` of Linux.
+    const INITIAL_INODE: u64 = 0xEFFF_FFFD;
+
+    geteuid().is_root()
+        && !fs::metadata("/proc/self/ns/user").is_ok_and(|it| it.ino() != INITIAL_INODE)
 }
 
 /// Moves this process into a new user namespace. It keeps its ids, because programs would behave

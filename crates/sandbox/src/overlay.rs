@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use rustix::mount::{UnmountFlags, mount, unmount};
 use rustix::process::geteuid;
 
-use crate::namespace::{enter_mount_namespace, enter_user_namespace};
+use crate::namespace::{enter_mount_namespace, enter_user_namespace, is_root_of_machine};
 use crate::path::{PRIVATE, descriptor_path, failed, open_path};
 
 /// The directories of an overlay.
@@ -33,7 +33,7 @@ impl Overlay {
         // `volatile` avoids a sync of the whole disk when it is unmounted: the files need not
         // survive a crash. Without redirects and metadata-only copies, all changes are ordinary
         // files in the slot's directory.
-        let attributes = if geteuid().is_root() {
+        let attributes = if is_root_of_machine() {
             "redirect_dir=off,metacopy=off"
         } else {
             "userxattr"
