@@ -3,12 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use xtask::DevProcess;
+use tempfile::TempDir;
+use xtask::{DevProcess, isolated_command};
 
 /// Stops the cluster when dropped.
 pub struct BenchCluster {
     dev: DevProcess,
     zg: PathBuf,
+    /// Replaces the user's home, cache and runtime directory.
+    private: TempDir,
 }
 
 impl BenchCluster {
@@ -21,9 +24,11 @@ impl BenchCluster {
             zg.display()
         );
 
-        let dev =
-            DevProcess::start(Command::new(&zg).arg("dev").args(options)).expect("zg dev starts");
-        Self { dev, zg }
+        let private = TempDir::new().expect("a directory");
+        let mut command = isolated_command(&zg, private.path());
+        command.env("TMPDIR", private.path());
+        let dev = DevProcess::start(command.arg("dev").args(options)).expect("zg dev starts");
+        Self { dev, zg, private }
     }
 
     pub fn dir(&self) -> &Path {
@@ -32,7 +37,7 @@ impl BenchCluster {
 
     /// A `zg` command for this cluster, without output.
     pub fn zg(&self) -> Command {
-        let mut zg = Command::new(&self.zg);
+        let mut zg = isolated_command(&self.zg, self.private.path());
         zg.env("ZG_CLUSTER", self.dev.dir())
             .arg("--quiet")
             .stdin(Stdio::null())

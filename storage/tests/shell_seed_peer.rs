@@ -13,7 +13,7 @@ use crate::process::{Running, Site, bytes};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs `seed_peer.py` with the system's Python, for which `cargo xtask setup` installs pyzmq.
+/// Runs `seed_peer.py` with the system's Python.
 fn peer(arguments: &[&str]) -> Output {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/seed_peer.py");
     Command::new("/usr/bin/python3")
@@ -69,6 +69,7 @@ fn fetch(site: &Site, running: &Running, file: FileId, more: &[&str]) -> (Option
 
 #[test]
 fn a_client_of_the_original_protocol_can_fetch_files() {
+    xtask::needs!(PythonModule("zmq"));
     let site = Site::new();
     admit(&site, "seed");
     let running = site.start("tcp://127.0.0.1:*");
@@ -100,6 +101,7 @@ fn a_client_of_the_original_protocol_can_fetch_files() {
 
 #[test]
 fn a_client_of_the_original_protocol_gets_readable_errors() {
+    xtask::needs!(PythonModule("zmq"));
     let site = Site::new();
     admit(&site, "seed");
     let running = site.start("tcp://127.0.0.1:*");

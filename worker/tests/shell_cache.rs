@@ -6,8 +6,8 @@ use crate::site::mounted::{MIB, Mounted, bytes, stored};
 use wire::Cause;
 
 #[test]
-#[ignore = "needs root"]
 fn an_open_file_is_not_evicted_from_a_full_cache() {
+    xtask::needs!(Root, Fuse);
     let mut mounted = Mounted::new();
     let content = bytes(3 * MIB);
     let undeclared = mounted.input(&content, b"u");

@@ -1,10 +1,11 @@
 //! Control groups limit memory and processes, and leave no process behind.
 
 use std::fs;
-use std::process::Command as Program;
 
+use crate::site::mounted::signal;
 use crate::site::slot_dir::{EXECUTABLE, SlotDir, no_sandbox, report, run, started, string};
 use crate::site::{TIMEOUT, children, groups_of, is_alive, wait_until};
+use rustix::process::Signal;
 use sandbox::{Groups, SlotEvent, SlotLink, SlotReport, SlotSettings, StartError};
 use wire::NodeId;
 use worker::core::RunEnd;
@@ -39,8 +40,8 @@ fn slot_in(groups: &Groups, slot: u32) -> SlotLink {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_run_beyond_its_memory_limit_is_killed_with_all_its_processes() {
+    xtask::needs!(Root, Cgroups);
     let node = NodeId::random();
     let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
@@ -75,8 +76,8 @@ fn a_run_beyond_its_memory_limit_is_killed_with_all_its_processes() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn an_out_of_memory_kill_counts_even_if_the_program_exits_with_0() {
+    xtask::needs!(Root, Cgroups);
     let node = NodeId::random();
     let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
@@ -86,8 +87,8 @@ fn an_out_of_memory_kill_counts_even_if_the_program_exits_with_0() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn the_kernel_kills_a_process_of_the_run_and_not_the_slot_process() {
+    xtask::needs!(Root, Cgroups);
     let node = NodeId::random();
     let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
@@ -107,8 +108,8 @@ fn the_kernel_kills_a_process_of_the_run_and_not_the_slot_process() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn leftover_in_memory_files_do_not_kill_the_slot_process() {
+    xtask::needs!(Root, Cgroups);
     let node = NodeId::random();
     let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
@@ -127,8 +128,8 @@ fn leftover_in_memory_files_do_not_kill_the_slot_process() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_memory_limit_below_the_current_usage_fails_the_start() {
+    xtask::needs!(Root, Cgroups);
     let node = NodeId::random();
     let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
@@ -153,8 +154,8 @@ fn a_memory_limit_below_the_current_usage_fails_the_start() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_fork_bomb_is_stopped_by_the_process_limit() {
+    xtask::needs!(Root, Cgroups, Program("/bin/dash"));
     let node = NodeId::random();
     let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
@@ -166,27 +167,23 @@ fn a_fork_bomb_is_stopped_by_the_process_limit() {
     assert_eq!(fs::read_to_string(&limit).expect("a file"), "4096\n");
     // Lower the limit, so that the fork bomb does not overload the machine.
     fs::write(&limit, "50").expect("ours");
-    let start = dir.script("while :; do sleep 1000 & done");
-    // The shell exits when it cannot fork.
+    let start = dir.program("/bin/dash", &[b"-c", b"while :; do sleep 1000 & done"]);
+    // Unlike bash, this shell exits at once when it cannot fork.
     assert_eq!(run(&mut slot, start).end, RunEnd::Code(2));
     assert_eq!(children(slot.pid()), "");
     assert_eq!(run(&mut slot, dir.script("exit 0")).end, RunEnd::Code(0));
 }
 
 #[test]
-#[ignore = "needs root"]
 fn daemons_die_with_their_slot_process() {
+    xtask::needs!(Root, Cgroups);
     let node = NodeId::random();
     let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let start = dir.script("setsid sh -c 'echo $$ >daemon; exec sleep 1000' & sleep 1000");
     let main = started(&mut slot, start);
     let daemon = dir.pid_in("daemon");
-    Program::new("kill")
-        .arg("-9")
-        .arg(slot.pid().to_string())
-        .status()
-        .expect("kill exists");
+    signal(slot.pid(), Signal::KILL);
     let died = slot.recv().expect("the link is readable");
     let Some(SlotEvent::Died {
         died_before_ready: false,
@@ -216,8 +213,8 @@ fn a_death_before_the_slot_process_is_ready_is_reported_as_such() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn groups_are_removed_with_their_last_user() {
+    xtask::needs!(Root, Cgroups);
     let node = NodeId::random();
     let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
@@ -246,18 +243,14 @@ fn groups_are_removed_with_their_last_user() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn the_next_start_kills_leftover_processes() {
+    xtask::needs!(Root, Cgroups);
     let node = NodeId::random();
     let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let main = started(&mut slot, dir.script("setsid sleep 1000 & sleep 1000"));
     // The worker and its slot process are killed at the same time, so neither cleans up.
-    Program::new("kill")
-        .arg("-9")
-        .arg(slot.pid().to_string())
-        .status()
-        .expect("kill exists");
+    signal(slot.pid(), Signal::KILL);
     std::mem::forget((slot, groups));
     assert!(is_alive(main));
     let groups = some_groups(node);

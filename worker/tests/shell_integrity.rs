@@ -47,8 +47,8 @@ fn cause(mounted: &mut Mounted, job: JobId, chunk: u32) -> Cause {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_chunk_runs_again_if_its_open_input_is_changed() {
+    xtask::needs!(Root, Fuse);
     let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let inputs = [(b"f", 9 * MIB), (b"p", 24 * MIB), (b"s", 40_000)];
@@ -116,8 +116,8 @@ fn a_chunk_runs_again_if_its_open_input_is_changed() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_changed_input_is_detected_even_if_its_modification_time_is_restored() {
+    xtask::needs!(Root, Fuse);
     let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
@@ -151,8 +151,8 @@ fn a_changed_input_is_detected_even_if_its_modification_time_is_restored() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn chunks_that_lost_their_mount_run_again_and_the_next_ones_succeed() {
+    xtask::needs!(Root, Fuse);
     let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
@@ -189,8 +189,8 @@ fn chunks_that_lost_their_mount_run_again_and_the_next_ones_succeed() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_failed_read_fails_only_the_chunk_that_read() {
+    xtask::needs!(Root, Fuse);
     let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let (printed, go) = (mounted.site.path("printed"), mounted.site.path("go"));

@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, ExitStatus};
+use std::process::ExitStatus;
 
 use crate::site::{Running, Site, children, groups_of, is_alive, words};
+use rustix::process::{Pid, Signal, kill_process};
 use wire::Cause;
 use wire::job::{ChunkLimits, JobSpec};
 
@@ -22,12 +23,12 @@ fn with_memory(memory: u64) -> JobSpec {
     }
 }
 
-fn kill(pids: &str) {
-    Command::new("kill")
-        .arg("-9")
-        .args(pids.split_whitespace())
-        .status()
-        .expect("kill exists");
+/// Signals processes, some of which may have ended.
+fn signal_all(pids: &str, signal: Signal) {
+    for pid in pids.split_whitespace() {
+        let pid = Pid::from_raw(pid.parse().expect("a number")).expect("it is not 0");
+        let _ = kill_process(pid, signal);
+    }
 }
 
 /// Waits for a worker that stops by itself.
@@ -41,8 +42,8 @@ fn ended(site: &mut Site, running: &mut Running) -> ExitStatus {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_chunk_beyond_its_memory_limit_fails_and_reports_its_usage() {
+    xtask::needs!(Root, Cgroups);
     let mut site = Site::new();
     let mut running = site.start_in_cluster();
     let (result, streams) = site.shell(
@@ -79,6 +80,7 @@ fn a_chunk_beyond_its_memory_limit_fails_and_reports_its_usage() {
 
 #[test]
 fn without_groups_a_program_that_keeps_too_much_memory_is_killed() {
+    xtask::needs!(Program("perl"));
     let mut site = Site::new();
     let mut running = site.start_in_cluster_with("groups = false");
     let hold = "echo begun; exec perl -e '$x = \"x\" x 200_000_000; sleep 100'";
@@ -93,8 +95,8 @@ fn without_groups_a_program_that_keeps_too_much_memory_is_killed() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_killed_worker_leaves_neither_process_nor_group() {
+    xtask::needs!(Root, Cgroups);
     let mut site = Site::new();
     let mut running = site.start_in_cluster();
     let pids = start_a_daemon(&mut site);
@@ -105,20 +107,16 @@ fn a_killed_worker_leaves_neither_process_nor_group() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn processes_left_by_a_killed_worker_and_its_slots_are_killed_at_the_next_start() {
+    xtask::needs!(Root, Cgroups);
     let mut site = Site::new();
     let mut running = site.start_in_cluster();
     let pids = start_a_daemon(&mut site);
     let slots = children(running.child.id());
     // Stopped slot processes cannot clean up when the worker dies.
-    Command::new("kill")
-        .arg("-STOP")
-        .args(slots.split_whitespace())
-        .status()
-        .expect("kill exists");
+    signal_all(&slots, Signal::STOP);
     running.kill();
-    kill(&slots);
+    signal_all(&slots, Signal::KILL);
     assert!(
         pids.iter().all(is_alive),
         "no process was left to kill them"
@@ -180,8 +178,8 @@ fn a_worker_whose_slot_processes_cannot_start_exits_without_failing_a_chunk() {
     assert_eq!(site.shell("true", JobSpec::default()).0.cause, Cause::None);
     // Simulates an upgrade of the machine: from now on the executable cannot be loaded.
     fs::create_dir(site.path("lib")).expect("created");
-    fs::write(site.path("lib/libzmq.so.5"), "half of a library").expect("written");
-    kill(&children(running.child.id()));
+    fs::write(site.path("lib/libc.so.6"), "half of a library").expect("written");
+    signal_all(&children(running.child.id()), Signal::KILL);
     site.until("the slot processes are gone", |_| {
         children(running.child.id()).is_empty()
     });

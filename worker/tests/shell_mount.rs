@@ -24,8 +24,8 @@ fn reader(command: &str) -> Child {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn inputs_of_any_name_and_size_are_read_through_the_mount() {
+    xtask::needs!(Root, Fuse, Program("tar"));
     let mut mounted = Mounted::new();
     let running = mounted.site.start_in_cluster();
     let sizes = [0, 1, MIB - 1, MIB, MIB + 1, 9 * MIB + 7];
@@ -90,8 +90,8 @@ fn inputs_of_any_name_and_size_are_read_through_the_mount() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn stopping_the_worker_unmounts_even_if_the_mount_is_in_use() {
+    xtask::needs!(Root, Fuse);
     let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
@@ -119,8 +119,8 @@ fn stopping_the_worker_unmounts_even_if_the_mount_is_in_use() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_killed_worker_leaves_no_mount_and_no_waiting_process() {
+    xtask::needs!(Root, Fuse);
     let mut mounted = Mounted::new();
     let inputs = [mounted.input(&bytes(64 * MIB), b"f")];
     let mut running = mounted.site.start_in_cluster();
@@ -178,8 +178,8 @@ impl OutputOf for Child {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn the_next_start_removes_a_leftover_mount() {
+    xtask::needs!(Root, Fuse);
     let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     // Kill the watchdog and then the worker, so that neither can unmount.
@@ -219,8 +219,8 @@ fn watchdogs(running: &Running) -> Vec<u32> {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_stopped_worker_blocks_readers_only_briefly_and_mounts_again_when_it_continues() {
+    xtask::needs!(Root, Fuse);
     let mut mounted = Mounted::new();
     let running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
@@ -245,8 +245,8 @@ fn a_stopped_worker_blocks_readers_only_briefly_and_mounts_again_when_it_continu
 }
 
 #[test]
-#[ignore = "needs root"]
 fn without_a_mount_programs_find_the_same_input_directory() {
+    xtask::needs!(Root, Fuse);
     let mut mounted = Mounted::new();
     let mut inputs: Vec<_> = [(&b"a"[..], 5), (b"d/b c", MIB + 1), (b"d/e/f", 0)]
         .map(|(name, size)| mounted.input(&bytes(size), name))
@@ -282,8 +282,8 @@ fn without_a_mount_programs_find_the_same_input_directory() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_cached_input_that_was_changed_is_never_shown() {
+    xtask::needs!(Root, Fuse);
     let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
@@ -320,8 +320,8 @@ fn a_cached_input_that_was_changed_is_never_shown() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_failed_read_fails_the_chunk_whatever_its_program_reports() {
+    xtask::needs!(Root, Fuse);
     let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let go = mounted.site.path("go");
@@ -352,8 +352,8 @@ fn a_failed_read_fails_the_chunk_whatever_its_program_reports() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn unread_blocks_are_not_fetched() {
+    xtask::needs!(Root, Fuse);
     let mut mounted = Mounted::new();
     let content = bytes(200 * MIB);
     // Store the file before the worker starts. The simulated peers do not respond meanwhile, so a
@@ -397,8 +397,8 @@ fn unread_blocks_are_not_fetched() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn unresponsive_storage_blocks_reads_only_until_their_timeout() {
+    xtask::needs!(Root, Fuse, Program("perl"));
     let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster_with("read_timeout_ms = 2000");
     let inputs = [
@@ -438,8 +438,8 @@ fn unresponsive_storage_blocks_reads_only_until_their_timeout() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn the_contents_of_a_tree_are_fetched_when_they_are_read() {
+    xtask::needs!(Root, Fuse);
     let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let (pack, large) = (b"onetwo#!/bin/sh\necho ran".to_vec(), bytes(3 * MIB));
@@ -532,20 +532,20 @@ fn waiting_readers_are_released_after(killing: Signal) {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn waiting_readers_of_a_killed_worker_are_released() {
+    xtask::needs!(Root, Fuse);
     waiting_readers_are_released_after(Signal::KILL);
 }
 
 #[test]
-#[ignore = "needs root"]
 fn waiting_readers_of_a_stopped_worker_are_released() {
+    xtask::needs!(Root, Fuse);
     waiting_readers_are_released_after(Signal::STOP);
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_flipped_bit_in_the_cache_is_repaired_and_one_in_storage_fails_the_read() {
+    xtask::needs!(Root, Fuse);
     let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let content = bytes(24 * MIB);

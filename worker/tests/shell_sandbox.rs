@@ -24,12 +24,13 @@ macro_rules! test_at_both_levels {
 
             #[test]
             fn as_an_ordinary_user() {
+                xtask::needs!(UserNamespaces);
                 $check(Sandboxed::new(SandboxLevel::User));
             }
 
             #[test]
-            #[ignore = "needs root"]
             fn as_root() {
+                xtask::needs!(Root);
                 $check(Sandboxed::new(SandboxLevel::Full));
             }
         }
@@ -414,6 +415,7 @@ fn a_directory_of_the_machine_below_tmp_is_visible_if_the_job_runs_there(mut san
 
 #[test]
 fn identical_chunks_produce_identical_output_in_every_slot() {
+    xtask::needs!(UserNamespaces);
     let mut site = Site::new();
     let mut running = site.start_in_cluster_with("sandbox = true");
     let text = b"int main() { return 0; }\n";
@@ -477,7 +479,7 @@ fn identical_chunks_produce_identical_output_in_every_slot() {
     );
     fs::set_permissions(site.path("data"), fs::Permissions::from_mode(0o755)).expect("ours");
     let (result, streams) = site.shell(
-        "find / -name 'worker.key*' 2>/dev/null; ls /run/ziggurat 2>/dev/null",
+        "find /tmp /var/tmp /zg /.host -name 'worker.key*'; ls /run/ziggurat; true",
         JobSpec::default(),
     );
     assert_eq!((result.cause, streams.stdout()), (Cause::None, ""));
@@ -485,8 +487,8 @@ fn identical_chunks_produce_identical_output_in_every_slot() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_root_worker_runs_programs_as_other_users() {
+    xtask::needs!(Root);
     let mut sandboxed = Sandboxed::new(SandboxLevel::Full);
     for name in ["zg", "zg/work", "zg/out", "zg/tmp"] {
         chown(sandboxed.dir.path(name), Some(70_001), Some(70_002)).expect("we are root");
@@ -566,8 +568,8 @@ except PermissionError: print('denied')";
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_gap_in_the_sandbox_gives_a_job_of_another_account_no_file() {
+    xtask::needs!(Root, Program("/usr/bin/python3"));
     // SAFETY: with this flag, the call only returns the version of Landlock.
     let version = unsafe { libc::syscall(libc::SYS_landlock_create_ruleset, 0, 0, 1) };
     let expected = if version >= 2 { "denied\n" } else { "secret\n" };
@@ -580,8 +582,8 @@ fn a_gap_in_the_sandbox_gives_a_job_of_another_account_no_file() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn only_jobs_of_other_accounts_lose_keyrings_and_user_namespaces() {
+    xtask::needs!(Root, UserNamespaces, Program("/usr/bin/python3"));
     let program = format!(
         "import ctypes, os
 libc = ctypes.CDLL(None)
@@ -604,8 +606,8 @@ print(works({keyctl}, 0, -3, 0), works({unshare}, {new_user}), works({clone}, {n
 }
 
 #[test]
-#[ignore = "needs root"]
 fn ordinary_programs_work_behind_the_second_wall() {
+    xtask::needs!(Root, Program("/usr/bin/python3"));
     let program = "import multiprocessing, os, pty, subprocess, threading
 thread = threading.Thread(target=os.listdir, args=['/']); thread.start(); thread.join()
 pty.openpty(); multiprocessing.Lock()

@@ -18,7 +18,7 @@ impl Drop for Running {
     }
 }
 
-/// Starts the peer with the system's Python, which has pyzmq (`cargo xtask setup`).
+/// Starts the peer with the system's Python.
 fn start_peer(dir: &Path, program: &str) -> (Running, Lines<BufReader<ChildStdout>>) {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/seed_load_balancer.py");
     let mut command = Command::new("/usr/bin/python3");
@@ -46,7 +46,7 @@ fn start_worker(dir: &Path, endpoint: &str, key: &str) -> Running {
          loadbalancers = [{{ endpoint = '{endpoint}', key = '{key}' }}]\n"
     );
     std::fs::write(dir.join("worker.toml"), settings).expect("written");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_zg-worker"));
+    let mut command = xtask::isolated_command(env!("CARGO_BIN_EXE_zg-worker"), dir);
     let child = command
         .arg(dir.join("worker.toml"))
         .env("ZG_LOG", "warn")
@@ -86,6 +86,7 @@ fn states_of(program: &str) -> Vec<(u8, String)> {
 
 #[test]
 fn a_plain_worker_request_runs_and_is_answered_with_the_seeds_statuses() {
+    xtask::needs!(PythonModule("zmq"));
     let dir = tempfile::tempdir().expect("a directory");
     let mark = dir.path().join("mark");
     let states = states_of(&format!(
@@ -109,6 +110,7 @@ fn a_plain_worker_request_runs_and_is_answered_with_the_seeds_statuses() {
 
 #[test]
 fn a_failing_program_is_reported_as_failed() {
+    xtask::needs!(PythonModule("zmq"));
     let states = states_of("#!/bin/sh\nexit 3\n");
     assert_eq!(states.last().expect("a state").0, 6);
 }

@@ -8,10 +8,12 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command as Program, Stdio};
 
+use crate::site::mounted::signal;
 use crate::site::slot_dir::{
     EXECUTABLE, SlotDir, a_slot, end, failure, no_sandbox, report, run, started, string,
 };
 use crate::site::{children, is_alive};
+use rustix::process::Signal;
 use sandbox::{SlotCommand, SlotEvent, SlotReport};
 use worker::core::RunEnd;
 
@@ -149,7 +151,7 @@ fn arguments_and_variables_arrive_byte_for_byte() {
     ];
     let mut arguments = vec![
         &b"-c"[..],
-        b"printf '%s\\0' \"$@\" \"$ODD\"; env | wc -l",
+        b"printf '%s\\0' \"$@\" \"$ODD\"; grep -zc = /proc/$$/environ",
         b"sh",
     ];
     arguments.extend(words);
@@ -275,15 +277,16 @@ fn a_program_whose_output_exceeds_the_limit_is_killed_and_the_beginning_is_kept(
 #[test]
 fn a_program_uses_only_the_cpus_that_it_was_given() {
     let (mut dir, mut slot) = (SlotDir::new(), a_slot());
-    for (cpus, count) in [(vec![0], Some("1\n")), (Vec::new(), None)] {
+    let own = rustix::thread::sched_getaffinity(None).expect("this thread has CPUs");
+    let first = (0..)
+        .find(|cpu| own.is_set(*cpu as usize))
+        .expect("there is one");
+
+    for (cpus, count) in [(vec![first], 1), (Vec::new(), own.count())] {
         let mut start = dir.script("nproc");
         start.cpus = cpus;
         assert_eq!(run(&mut slot, start).end, RunEnd::Code(0));
-        let all = format!("{}\n", std::thread::available_parallelism().expect("known"));
-        assert_eq!(
-            String::from_utf8_lossy(&dir.stdout()),
-            count.unwrap_or(&all)
-        );
+        assert_eq!(String::from_utf8_lossy(&dir.stdout()), format!("{count}\n"));
     }
 }
 
@@ -454,11 +457,7 @@ fn the_death_of_a_slot_process_is_an_event_and_kills_its_run() {
     let start = dir.script("sleep 1000");
     let run = start.run;
     let pid = started(&mut slot, start);
-    Program::new("kill")
-        .arg("-9")
-        .arg(slot.pid().to_string())
-        .status()
-        .expect("kill exists");
+    signal(slot.pid(), Signal::KILL);
     match slot.recv().expect("the link is readable") {
         Some(SlotEvent::Died {
             unfinished,
@@ -484,11 +483,15 @@ fn the_slot_process_ignores_signals() {
     // Run a program first: until its first report, the slot process reacts to signals like any
     // other process.
     assert_eq!(run(&mut slot, dir.script("exit 0")).end, RunEnd::Code(0));
-    for signal in ["TERM", "INT", "HUP", "USR1", "PIPE", "TSTP"] {
-        Program::new("kill")
-            .args(["-s", signal, &slot.pid().to_string()])
-            .status()
-            .expect("kill exists");
+    for number in [
+        Signal::TERM,
+        Signal::INT,
+        Signal::HUP,
+        Signal::USR1,
+        Signal::PIPE,
+        Signal::TSTP,
+    ] {
+        signal(slot.pid(), number);
     }
     assert_eq!(run(&mut slot, dir.script("exit 5")).end, RunEnd::Code(5));
 }

@@ -57,7 +57,7 @@ fn a_damaged_input_fails_immediately_without_a_mount() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_damaged_input_fails_immediately_with_a_mount() {
+    xtask::needs!(Root, Fuse);
     a_damaged_input_fails_immediately_until_it_is_repaired("");
 }

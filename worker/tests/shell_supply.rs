@@ -569,8 +569,8 @@ fn a_file_removed_while_it_is_read_is_fetched_again() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn a_full_disk_evicts_files_once_and_then_reports_an_error() {
+    xtask::needs!(Root);
     let dir = tempfile::tempdir().expect("a directory");
     let _disk = SmallDisk::mount(&dir.path().join("disk"), 8);
     let storages = vec![Storage::start(dir.path(), "s0")];

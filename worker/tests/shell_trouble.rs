@@ -93,6 +93,7 @@ fn a_slot_that_cannot_be_cleaned_is_not_used() {
 
 #[test]
 fn outputs_nested_ten_thousand_directories_deep_fail_only_their_chunk() {
+    xtask::needs!(Program("perl"));
     let mut site = Site::new();
     let mut running = site.start_in_cluster();
     let script = "echo out; exec perl -e 'chdir $ENV{ZG_OUTPUT_DIR}; for (1..10000) { mkdir q(d); chdir q(d) }'";
@@ -175,6 +176,7 @@ fn kill_slowly(slot: u32, traced: u32) -> Pid {
 
 #[test]
 fn other_slots_work_while_the_processes_of_a_dead_slot_are_ending() {
+    xtask::needs!(UserNamespaces, Ptrace);
     let mut site = Site::new();
     let mut running = site.start_in_cluster_with("sandbox = true");
     let (worker, job) = (running.child.id(), JobId::now());
@@ -202,6 +204,7 @@ fn other_slots_work_while_the_processes_of_a_dead_slot_are_ending() {
 
 #[test]
 fn a_chunk_waits_until_its_dead_slot_is_replaced() {
+    xtask::needs!(UserNamespaces, Ptrace);
     let mut site = Site::new();
     let running = site.start_in_cluster_with("sandbox = true");
     let (worker, job) = (running.child.id(), JobId::now());

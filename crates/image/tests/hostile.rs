@@ -365,8 +365,8 @@ fn a_file_that_is_not_an_image_archive_is_refused_with_the_reason() {
 }
 
 #[test]
-#[ignore = "needs root"]
 fn the_owner_of_a_file_is_kept_by_number() {
+    xtask::needs!(Root);
     let site = Site::new();
     let mut layer = Layer::default().file("a", "");
     layer.0[108..116].copy_from_slice(b"0001750\0");

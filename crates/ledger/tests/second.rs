@@ -63,12 +63,14 @@ fn python_command(account: &str, n: u8, nonce: u64, action: &str, arguments: &Va
 
 #[test]
 fn the_second_implementation_reproduces_the_vectors() {
+    xtask::needs!(PythonModule("nacl"));
     let printed = String::from_utf8(run_python(&["vectors"])).expect("the output is text");
     assert_eq!(printed.lines().collect::<Vec<_>>(), VECTORS);
 }
 
 #[test]
 fn both_implementations_encode_the_same_commands() {
+    xtask::needs!(PythonModule("nacl"));
     let mut world = World::with_money();
     let offer = Body::default().u64(100).u64(3).text("w").text("").raw(&[0]);
 
@@ -151,6 +153,7 @@ fn both_implementations_encode_the_same_commands() {
 
 #[test]
 fn a_command_with_any_bit_flipped_is_refused() {
+    xtask::needs!(PythonModule("nacl"));
     let mut world = World::with_money();
     let transfer = json!(["zgtoken", "alice", "bob", "12.3456 ZIG", ""]);
     let command = python_command("alice", 2, 100, "toktransfer", &transfer);

@@ -420,8 +420,8 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs root"]
     fn deleted_open_files_count_in_an_overlay_too() {
+        xtask::needs!(Root);
         use std::io::{BufRead, BufReader};
         use std::process::{Command, Stdio};
 

@@ -49,7 +49,7 @@ impl DevCluster {
         let stderr = File::create(&log)
             .map_err(|error| format!("cannot write {}: {error}", log.display()))?;
 
-        let mut command = Command::new(&zg);
+        let mut command = xtask::isolated_command(&zg, &folder);
         command
             .arg("dev")
             .args(options)
@@ -80,12 +80,10 @@ impl DevCluster {
 
     /// The command `zg` with these words, as a user of this cluster runs it in `project`.
     pub(crate) fn command(&self, project: &Path, words: &str) -> Command {
-        let mut zg = Command::new(&self.zg);
+        let mut zg = xtask::isolated_command(&self.zg, &self.folder);
         zg.args(words.split(' '))
             .current_dir(project)
-            .env_clear()
             .env("PATH", SYSTEM_PATH)
-            .env("HOME", self.folder.join("home"))
             .env("ZG_CLUSTER", self.dev.dir());
         zg
     }

@@ -1,5 +1,9 @@
-//! Starts and stops `zg dev` for the tests, the benchmarks and the project's tools.
+//! Support for the tests, the benchmarks and the project's tools: it starts and stops `zg dev`,
+//! keeps it apart from the user's own clusters, and skips tests that a machine cannot run.
 
+mod need;
+
+use std::ffi::OsStr;
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -7,8 +11,26 @@ use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
+pub use need::Need;
+
+/// The search path of commands and their jobs. It leads to no program in the user's home.
+pub const PATH: &str = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin";
+
 /// How long `zg dev` may take to print its next line, or to stop. Its own timeouts are shorter.
 const TIMEOUT: Duration = Duration::from_secs(150);
+
+/// Returns a command that inherits no environment variable, so it finds none of the user's
+/// clusters, logins, caches or settings. It keeps its own in the directory `private`.
+pub fn isolated_command(program: impl AsRef<OsStr>, private: &Path) -> Command {
+    let mut command = Command::new(program);
+    command
+        .env_clear()
+        .env("PATH", PATH)
+        .env("HOME", private.join("home"))
+        .env("XDG_CACHE_HOME", private.join("cache"))
+        .env("XDG_RUNTIME_DIR", private);
+    command
+}
 
 /// A running `zg dev`. Dropping it stops the cluster.
 pub struct DevProcess {
@@ -51,14 +73,20 @@ impl DevProcess {
 
     /// Waits for the next line that begins with `prefix`, and returns the rest of it.
     pub fn printed_after(&self, prefix: &str) -> io::Result<String> {
-        while let Ok(line) = self.next_line() {
-            if let Some(rest) = line.strip_prefix(prefix) {
-                return Ok(rest.to_owned());
+        let missing = format!("zg dev printed no line that begins with '{prefix}'");
+        loop {
+            match self.next_line() {
+                Ok(line) => {
+                    if let Some(rest) = line.strip_prefix(prefix) {
+                        return Ok(rest.to_owned());
+                    }
+                }
+                Err(RecvTimeoutError::Disconnected) => return Err(io::Error::other(missing)),
+                Err(RecvTimeoutError::Timeout) => {
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, missing));
+                }
             }
         }
-        Err(io::Error::other(format!(
-            "zg dev printed no line that begins with '{prefix}'"
-        )))
     }
 
     /// Stops the cluster in order, and kills it if that takes too long.

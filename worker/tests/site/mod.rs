@@ -181,7 +181,7 @@ impl Site {
         );
         std::fs::write(self.path("worker.toml"), settings).expect("written");
 
-        let child = Command::new(env!("CARGO_BIN_EXE_zg-worker"))
+        let child = xtask::isolated_command(env!("CARGO_BIN_EXE_zg-worker"), self.dir.path())
             .arg(self.path("worker.toml"))
             .env("ZG_LOG", "warn")
             // Does not exist unless a test creates it.

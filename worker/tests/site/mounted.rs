@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rustix::process::{Pid, Signal, geteuid, kill_process};
+use rustix::process::{Pid, Signal, kill_process};
 use wire::job::{Input, JobInputs, JobSpec};
 use wire::{Cause, FileId, JobId};
 
@@ -20,8 +20,6 @@ pub struct Mounted {
 
 impl Mounted {
     pub fn new() -> Self {
-        assert!(geteuid().is_root(), "this test needs root");
-        fs::metadata("/dev/fuse").expect("this test needs /dev/fuse");
         Self { site: Site::new() }
     }
 

@@ -45,7 +45,7 @@ impl Machines {
             |(position, name)| format!("--{}={name}={}", role(name), network::address(position));
         let addresses = names.iter().copied().enumerate().map(address);
         output_of(
-            Command::new(first)
+            xtask::isolated_command(first, &dir())
                 .args(["cluster", "init"])
                 .arg(dir())
                 .args(addresses),
@@ -114,9 +114,7 @@ impl Machines {
 
     /// Runs `zg --json` on the machine of the clients.
     pub(super) fn json(&self, arguments: &[&str]) -> Result<Value> {
-        let mut zg = network::command(CLIENTS, &self.programs.join("zg"));
-        // `zg restore` would change the cluster that the person at this machine uses.
-        zg.env("HOME", dir()).env_remove("XDG_CONFIG_HOME");
+        let zg = network::command(CLIENTS, &self.programs.join("zg"));
         cluster::parse(&cluster::zg(
             zg,
             &dir(),

@@ -67,7 +67,7 @@ fn nft(command: &str) -> Result {
 /// Returns a command that runs a program on a simulated machine. The wrappers `exec` the program,
 /// so it has the pid of the spawned child. The kernel kills it when this process ends.
 pub(super) fn command(name: &str, program: &Path) -> Command {
-    let mut command = Command::new("nsenter");
+    let mut command = xtask::isolated_command("nsenter", &super::machines::dir());
     command
         .arg(format!("--net=/run/netns/{name}"))
         .args(["--", "setpriv", "--pdeathsig", "KILL", "--"])

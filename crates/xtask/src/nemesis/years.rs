@@ -156,15 +156,11 @@ impl Acknowledged {
     pub(super) fn restore(self, machines: &mut Machines, program: &Path) -> Result<Vec<String>> {
         let last_number = jobs(machines)?.into_keys().max().unwrap_or(0);
         machines.remove(&MASTERS)?;
-        let mut restore = Command::new(program);
+        let mut restore = xtask::isolated_command(program, &machines::dir());
         restore
             .args(["restore", &backup_path(), "--dir"])
             .arg(machines::dir().join(MASTERS[0]));
-        output_of(
-            restore
-                .env("HOME", machines::dir())
-                .env_remove("XDG_CONFIG_HOME"),
-        )?;
+        output_of(&mut restore)?;
         machines.add(MASTERS[0])?;
         machines.wait_until_complete()?;
         let (restored, mut errors) = (jobs(machines)?, Vec::new());

@@ -64,7 +64,6 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "content",
             "node",
             "wire",
-            "xtask",
         ],
     ),
     (
@@ -105,11 +104,13 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "content",
             "node",
             "wire",
-            "xtask",
         ],
     ),
     ("xtask", &[]),
 ];
+
+/// The crate that the tests of all others may use.
+const TEST_SUPPORT: &str = "xtask";
 
 /// The crate that may use any package, because it compares our crates with the packages that they
 /// use.
@@ -146,7 +147,8 @@ pub(super) fn check_manifest(
         return;
     };
     for (line_number, name, line) in dependencies(manifest) {
-        if members.iter().any(|member| member == name) && !may_import.contains(&name) {
+        let is_allowed = may_import.contains(&name) || name == TEST_SUPPORT;
+        if members.iter().any(|member| member == name) && !is_allowed {
             violations.push(format!(
                 "{path}:{line_number}: `{member}` must not depend on `{name}`"
             ));
