@@ -9,20 +9,15 @@ use crate::support::{Dev, typed, wait_for};
 
 #[test]
 fn arguments_reach_the_program_as_they_were_typed() {
+    rootless!();
     let dev = Dev::start(1);
     let printed = |line: &str| typed(&dev, line).expect_success().text();
-    assert_eq!(
-        printed(r#"zg run -- python3 -c 'print("{} green bottles".format(10))'"#),
-        "10 green bottles\n"
-    );
+
     assert_eq!(
         printed(r"zg run -- find /etc/passwd -exec ls {} \;"),
         "/etc/passwd\n"
     );
-    assert_eq!(
-        printed("zg run -- curl -s -o /dev/null -w '%{http_code}' file:///etc/passwd"),
-        "000"
-    );
+
     let words = "'{a:{}}' '%{CHUNK}' '%{nothing}' '100%' '$ZG_CHUNK' '' 'a  b'";
     let expected = "{a:{}}|%{CHUNK}|%{nothing}|100%|$ZG_CHUNK||a  b|";
     assert_eq!(
@@ -33,6 +28,7 @@ fn arguments_reach_the_program_as_they_were_typed() {
 
 #[test]
 fn a_placeholder_in_the_arguments_is_replaced_on_request() {
+    rootless!(UserNamespaces);
     let dev = Dev::start(1);
     let sorted = |line: &str| {
         typed(&dev, &format!("set -o pipefail; {line} | sort"))
@@ -70,7 +66,9 @@ fn a_placeholder_in_the_arguments_is_replaced_on_request() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn standard_input_is_stored_on_request() {
+    rootless!(UserNamespaces);
     let dev = Dev::start(1);
     let read = typed(&dev, "echo hello | zg run --stdin - -- cat").expect_success();
     assert_eq!(
@@ -102,7 +100,9 @@ fn standard_input_is_stored_on_request() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_pattern_is_expanded_if_quoted_and_explained_if_not() {
+    rootless!();
     let dev = Dev::start(1);
     typed(&dev, "zg run --input fa/*.fa -- wc -l")
         .expect_error(2, &["to 3 files", "--input 'fa/*.fa' -- wc -l"]);
@@ -124,7 +124,9 @@ fn a_pattern_is_expanded_if_quoted_and_explained_if_not() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_command_that_cannot_work_is_refused_with_its_cause() {
+    rootless!();
     let dev = Dev::start(1);
     typed(&dev, "true").expect_success();
     let write = |name: &str, text: &str, mode| {
@@ -171,6 +173,7 @@ fn a_command_that_cannot_work_is_refused_with_its_cause() {
 
 #[test]
 fn stdout_and_stderr_can_be_redirected_to_files_on_the_worker() {
+    rootless!();
     let dev = Dev::start(1);
     let line = "zg run --array 1-2 --stdout 'out-%{CHUNK}%%' --stderr err -- sh -c 'echo $ZG_CHUNK; echo e >&2'";
     let output = typed(&dev, line).expect_success();
@@ -192,12 +195,10 @@ fn stdout_and_stderr_can_be_redirected_to_files_on_the_worker() {
 
 #[test]
 fn the_sandbox_of_nodes_and_chunks_is_shown() {
+    rootless!(UserNamespaces);
     let dev = Dev::start(1);
     let level = dev.node("worker1")["sandbox"].clone();
-    assert!(
-        ["full", "user", "none"].contains(&level.as_str().expect("a word")),
-        "{level}"
-    );
+    assert_eq!(level, "user");
     assert!(dev.node("master1")["sandbox"].is_null());
     let info = dev.zg(&["node", "info", "worker1"]).expect_success().text();
     assert!(

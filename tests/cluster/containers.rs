@@ -155,15 +155,17 @@ pub fn expect_images_run(dev: &Dev, executor: &str) {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn crun_runs_images() {
+    as_root!(Cgroups, Program("crun"), Program("/bin/busybox"));
     let dev = Dev::start(1);
     expect_images_run(&dev, "crun");
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn programs_do_not_affect_each_other_and_start_errors_are_clear() {
+    as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = with_plain_image(1);
     dev.map_to_root();
 
@@ -201,8 +203,9 @@ fn programs_do_not_affect_each_other_and_start_errors_are_clear() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_slot_runs_the_next_chunk_of_a_job_after_one_was_killed() {
+    as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = with_plain_image(1);
 
     // Process 1 of a container ignores SIGTERM, so the first two chunks have to be killed at their
@@ -232,8 +235,9 @@ fn a_slot_runs_the_next_chunk_of_a_job_after_one_was_killed() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn nothing_of_a_container_outlives_its_chunk_or_its_worker() {
+    as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = with_plain_image(1);
     let mark = Mark::new();
     // One process is left behind in a session of its own.
@@ -252,8 +256,9 @@ fn nothing_of_a_container_outlives_its_chunk_or_its_worker() {
     assert!(!mounts_below(dev.folder()).is_empty());
 
     let first = mark.processes();
-    let worker =
-        until(|| dev.chunks(&job)[0]["node"].as_str().map(str::to_owned)).expect("it runs");
+    let worker = until("it runs", || {
+        dev.chunks(&job)[0]["node"].as_str().map(str::to_owned)
+    });
     dev.restart(&[&dev.name_of("id", worker)]);
     dev.wait_until("the chunk runs again, and only once", || {
         mark.processes().len() == 3 && mark.processes().iter().all(|pid| !first.contains(pid))
@@ -265,8 +270,9 @@ fn nothing_of_a_container_outlives_its_chunk_or_its_worker() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_hostile_image_fails_its_chunks_and_says_why() {
+    as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = with_plain_image(1);
     fs::create_dir_all(dev.folder().join("hostile")).expect("made");
     dev.write("hostile/harm", "harm");
@@ -305,47 +311,53 @@ pub fn use_docker(dev: &Dev, worker: &str, socket: &Path) {
     });
 }
 
-#[test]
-#[ignore = "needs root"]
-fn a_worker_that_runs_no_containers_says_why_and_leaves_them_to_others() {
-    let dev = with_plain_image(2);
-    use_docker(&dev, "worker1", Path::new("/nowhere/docker.sock"));
-    let able = dev.node("worker2")["id"].clone();
-    dev.zg(&[
-        "run",
-        "--image",
-        "plain.tar",
-        "--array",
-        "1-8",
-        "--",
-        "true",
-    ])
-    .expect_success();
-    let chunks = dev.chunks("last");
-    assert!(
-        chunks
-            .iter()
-            .all(|chunk| chunk["node"] == able && chunk["executor"] == "crun"),
-        "{chunks:?}"
-    );
+mod soak {
+    use super::*;
 
-    use_docker(&dev, "worker2", Path::new("/nowhere/docker.sock"));
-    let outcome = dev.zg(&["run", "--image", "plain.tar", "--", "true"]);
-    outcome.expect_error(2, &["no worker has a container runtime", "docker_socket"]);
-}
+    #[test]
+    #[ignore = "soak"]
+    fn a_worker_that_runs_no_containers_says_why_and_leaves_them_to_others() {
+        as_root!(Program("crun"), Program("/bin/busybox"));
+        let dev = with_plain_image(2);
+        use_docker(&dev, "worker1", Path::new("/nowhere/docker.sock"));
+        let able = dev.node("worker2")["id"].clone();
+        dev.zg(&[
+            "run",
+            "--image",
+            "plain.tar",
+            "--array",
+            "1-8",
+            "--",
+            "true",
+        ])
+        .expect_success();
+        let chunks = dev.chunks("last");
+        assert!(
+            chunks
+                .iter()
+                .all(|chunk| chunk["node"] == able && chunk["executor"] == "crun"),
+            "{chunks:?}"
+        );
 
-#[test]
-#[ignore = "needs root"]
-fn an_image_does_not_run_with_a_part_of_the_history_of_git() {
-    let dev = with_plain_image(1);
-    dev.configure(&["worker1"], |it| it.replace("fuse = true", "fuse = false"));
+        use_docker(&dev, "worker2", Path::new("/nowhere/docker.sock"));
+        let outcome = dev.zg(&["run", "--image", "plain.tar", "--", "true"]);
+        outcome.expect_error(2, &["no worker has a container runtime", "docker_socket"]);
+    }
 
-    let prepare = "mkdir -p project/.git/objects/pack; cd project; touch .git/HEAD
+    #[test]
+    #[ignore = "soak"]
+    fn an_image_does_not_run_with_a_part_of_the_history_of_git() {
+        as_root!(Program("crun"), Program("/bin/busybox"));
+        let dev = with_plain_image(1);
+        dev.configure(&["worker1"], |it| it.replace("fuse = true", "fuse = false"));
+
+        let prepare = "mkdir -p project/.git/objects/pack; cd project; touch .git/HEAD
                    truncate -s 300M .git/objects/pack/large.pack";
-    let run = "zg run --image ../../plain.tar -- ls -A";
-    let refused = typed(&dev, &format!("{prepare}; {run}"));
-    refused.expect_error(2, &[".git/objects", ".zgignore"]);
+        let run = "zg run --image ../../plain.tar -- ls -A";
+        let refused = typed(&dev, &format!("{prepare}; {run}"));
+        refused.expect_error(2, &[".git/objects", ".zgignore"]);
 
-    let hidden = typed(&dev, &format!("cd project; echo .git > .zgignore; {run}"));
-    assert_eq!(hidden.expect_success().text(), ".zgignore\n");
+        let hidden = typed(&dev, &format!("cd project; echo .git > .zgignore; {run}"));
+        assert_eq!(hidden.expect_success().text(), ".zgignore\n");
+    }
 }

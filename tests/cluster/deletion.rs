@@ -46,7 +46,9 @@ fn expect_gone(dev: &Dev, file: &str) {
 }
 
 #[test]
+#[ignore = "ci"]
 fn unreferenced_files_are_deleted_from_every_disk() {
+    as_root!();
     let dev = with_quick_deletion();
     let (pinned, removed) = (put(&dev, "pinned", "1h"), put(&dev, "removed", "1h"));
     let read = put(&dev, "read", "1h");
@@ -96,6 +98,7 @@ fn unreferenced_files_are_deleted_from_every_disk() {
 
 #[test]
 fn a_damaged_copy_is_found_and_replaced() {
+    rootless!();
     let dev = with_quick_deletion();
     let file = put(&dev, "precious", "1h");
     dev.wait_until("there are two copies", || copies(&dev, &file).len() == 2);

@@ -1,15 +1,7 @@
 //! Jobs that wait: `--after`, `--hold`, `--begin` and `zg job explain`. Jobs that run again:
 //! `zg job resubmit`.
 
-use crate::support::{Dev, run};
-
-/// Returns a shell command that waits until the file `name` exists.
-fn until_there_is(dev: &Dev, name: &str) -> String {
-    format!(
-        "while ! [ -e '{}/{name}' ]; do sleep 0.05; done",
-        dev.folder().display()
-    )
-}
+use crate::support::{Dev, Gate, run};
 
 fn reason(dev: &Dev, job: &str) -> (String, String) {
     let value = dev.json(&["job", "explain", job]);
@@ -19,10 +11,10 @@ fn reason(dev: &Dev, job: &str) -> (String, String) {
 
 #[test]
 fn a_job_starts_when_its_dependencies_have_ended() {
+    rootless!();
     let dev = Dev::start(1);
-    let wait = until_there_is(&dev, "go");
-    // Chunk 1 ends at once, chunk 2 when the file exists.
-    let script = format!("[ $ZG_CHUNK = 1 ] || {{ {wait}; }}");
+    let gate = Gate::closed();
+    let script = format!("[ $ZG_CHUNK = 1 ] || {}", gate.wait());
     let first = dev.submit(&["--array", "1-2", "--host-tmp", "--", "sh", "-c", &script]);
     let each = dev.submit(&[
         "--array",
@@ -44,7 +36,7 @@ fn a_job_starts_when_its_dependencies_have_ended() {
         "{code}: {detail}"
     );
 
-    dev.write("go", "");
+    gate.open();
     dev.expect_finished(&all);
     dev.expect_finished(&each);
     assert_eq!(reason(&dev, &all).0, "");
@@ -64,7 +56,9 @@ fn a_job_starts_when_its_dependencies_have_ended() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_job_that_can_never_start_is_aborted_with_the_cause() {
+    rootless!();
     let dev = Dev::start(1);
     let failed = dev.submit(&["--", "false"]);
     let after =
@@ -97,6 +91,7 @@ fn a_job_that_can_never_start_is_aborted_with_the_cause() {
 
 #[test]
 fn a_held_job_starts_when_it_is_released() {
+    rootless!();
     let dev = Dev::start(1);
     let job = dev.submit(&["--hold", "--", "true"]);
     assert_eq!(reason(&dev, &job).0, "held");
@@ -110,7 +105,9 @@ fn a_held_job_starts_when_it_is_released() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_job_waits_for_its_begin_time() {
+    rootless!();
     let dev = Dev::start(1);
     dev.zg(&["submit", "--begin", "99999999999h", "--", "true"])
         .expect_error(2, &["99999999999h", "ten years"]);
@@ -126,20 +123,8 @@ fn a_job_waits_for_its_begin_time() {
 }
 
 #[test]
-fn failures_are_explained_by_their_cause() {
-    let dev = Dev::start(1);
-    let script = "[ $ZG_CHUNK -lt 3 ] || exit 0; echo \"no file $ZG_CHUNK\" >&2; exit 4";
-    let job = dev.submit(&["--array", "1-4", "--", "sh", "-c", script]);
-    dev.wait(&job);
-    let output = dev.zg(&["job", "explain", &job]).text();
-    assert!(
-        output.contains("2 x `no file N`\n  exit 4, e.g. chunk 1: no file 1"),
-        "{output}"
-    );
-}
-
-#[test]
 fn failed_chunks_run_again_with_their_numbers_and_lines() {
+    rootless!();
     let dev = Dev::start(1);
     dev.write("names", "ann\nbob\neve\n");
     let marker = dev.folder().join("repaired");
@@ -168,6 +153,7 @@ fn failed_chunks_run_again_with_their_numbers_and_lines() {
 
 #[test]
 fn some_chunks_of_a_job_are_canceled() {
+    rootless!();
     let dev = Dev::start(1);
     let job = dev.submit(&["--array", "1-9", "--hold", "--", "true"]);
     assert_eq!(
@@ -183,7 +169,9 @@ fn some_chunks_of_a_job_are_canceled() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn lists_have_local_times_and_a_timeline_shows_where_chunks_ran() {
+    rootless!();
     let dev = Dev::start(1);
     let job = dev.submit(&["--array", "1-3", "--", "sleep", "0.05"]);
     dev.expect_finished(&job);

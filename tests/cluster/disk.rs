@@ -7,16 +7,22 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::support::{Dev, SmallDisk};
+use crate::support::{Dev, Gate, SmallDisk};
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_chunk_that_fills_the_disk_fails_alone_and_says_why() {
+    as_root!();
     let disk = SmallDisk::mount(256);
     let dev = Dev::start_on(&disk);
 
     let starts = dev.write("starts", "");
-    let script = format!("echo start >>{}; sleep 3; echo neighbour", starts.display());
+    let gate = Gate::closed();
+    let script = format!(
+        "echo start >>{}; {}; echo neighbour",
+        starts.display(),
+        gate.wait()
+    );
     let neighbour = dev.submit(&["--host-tmp", "--", "sh", "-c", &script]);
     let started = || {
         fs::read_to_string(&starts)
@@ -74,13 +80,15 @@ fn a_chunk_that_fills_the_disk_fails_alone_and_says_why() {
         );
     }
 
+    gate.open();
     dev.expect_finished(&neighbour);
     assert_eq!(started(), 1, "the neighbour ran once");
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_job_is_accepted_right_after_the_master_has_seen_a_full_disk() {
+    as_root!();
     let disk = SmallDisk::mount(256);
     let dev = Dev::start_on(&disk);
     let held = dev.submit(&["--no-input", "--hold", "--", "true"]);
@@ -97,8 +105,9 @@ fn a_job_is_accepted_right_after_the_master_has_seen_a_full_disk() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_chunk_that_takes_all_inodes_fails_alone_and_says_why() {
+    as_root!();
     let disk = SmallDisk::with_inodes(4_000);
     let dev = Dev::start_on(&disk);
 
@@ -139,8 +148,9 @@ fn a_chunk_that_takes_all_inodes_fails_alone_and_says_why() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn outputs_too_large_for_storage_fail_only_their_own_chunk() {
+    as_root!();
     let disk = SmallDisk::mount(256);
     let dev = Dev::start_on(&disk);
 
@@ -184,8 +194,9 @@ fn outputs_too_large_for_storage_fail_only_their_own_chunk() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_file_that_one_storage_node_has_no_room_for_is_stored_on_the_other() {
+    as_root!();
     let disk = SmallDisk::mount(150);
     let arguments = ["--phase", "3", "--no-borrow"];
     let dev = Dev::start_with(1, &arguments);

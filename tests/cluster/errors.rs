@@ -6,92 +6,13 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::support::{Dev, run, zg};
+use crate::support::Dev;
 
 const UNKNOWN: &str = "ffffffff-ffff-8fff-bfff-ffffffffffff";
 
 #[test]
-fn without_a_cluster_zg_says_how_to_start_one() {
-    let outcome = run(&mut zg(&["job", "list"]));
-    outcome.expect_error(1, &["no cluster", "zg up", "zg login"]);
-    let outcome = run(&mut zg(&["--cluster", "/nowhere", "status"]));
-    outcome.expect_error(1, &["/nowhere", "does not exist"]);
-    let outcome = run(&mut zg(&["--json", "status"]));
-    let error: Value = serde_json::from_str(&outcome.stderr).expect("an error is JSON too");
-    assert_eq!(error["error"]["code"], "cluster_unknown");
-    assert!(
-        error["error"]["message"]
-            .as_str()
-            .is_some_and(|message| !message.is_empty())
-    );
-}
-
-#[test]
-fn a_wrong_command_line_is_refused_without_a_cluster() {
-    let refused =
-        |arguments: &[&str], words: &[&str]| run(&mut zg(arguments)).expect_error(2, words);
-    refused(&["submit", "--nonsense", "--", "true"], &["--nonsense"]);
-    refused(
-        &["submit", "--array", "0-1099511627775", "--", "true"],
-        &["1099511627776 chunks", "4294967295"],
-    );
-    refused(
-        &["submit", "--array", "5-1", "--", "true"],
-        &["'5-1' is empty"],
-    );
-    refused(&["submit", "--array", "", "--", "true"], &["--array"]);
-    refused(&["submit", "--mem", "4GB", "--", "true"], &["'4GB'"]);
-    refused(
-        &["submit", "--mem", "4000", "--", "true"],
-        &["less than 4 MiB", "in bytes"],
-    );
-    refused(
-        &["submit", "--array", "-5-1", "--", "true"],
-        &["invalid array '-5-1'"],
-    );
-    refused(
-        &["submit", "--time-limit", "0s", "--", "true"],
-        &["'0s'", "must be positive"],
-    );
-    refused(&["chunk", "list", "all"], &["'all'", "36.1"]);
-    refused(&["submit"], &["COMMAND"]);
-    refused(
-        &["dev", "--phase", "3", "--masters", "1"],
-        &["phase 3", "zg dev --phase 2"],
-    );
-    refused(&["job", "wait", "5-1"], &["'5-1'"]);
-}
-
-#[test]
-fn a_failed_write_is_an_error_on_standard_output_but_not_on_standard_error() {
-    let full = || {
-        File::options()
-            .write(true)
-            .open("/dev/full")
-            .expect("there is one")
-    };
-    let outcome = zg(&["completions", "bash"])
-        .stdout(full())
-        .output()
-        .expect("it starts");
-    assert_eq!(outcome.status.code(), Some(1));
-    assert!(
-        String::from_utf8_lossy(&outcome.stderr).contains("cannot print"),
-        "{outcome:?}"
-    );
-    let status = zg(&["--cluster", "/nowhere", "status"])
-        .stderr(full())
-        .status()
-        .expect("it starts");
-    assert_eq!(
-        status.code(),
-        Some(1),
-        "the exit code is that of the first error"
-    );
-}
-
-#[test]
 fn a_refused_submission_leaves_no_job() {
+    rootless!();
     let dev = Dev::start(1);
     let jobs_and_files = || {
         [
@@ -183,6 +104,7 @@ fn a_refused_submission_leaves_no_job() {
 
 #[test]
 fn errors_name_the_missing_job_node_or_file() {
+    rootless!();
     let dev = Dev::start(1);
     dev.zg(&["job", "info", "7777"])
         .expect_error(3, &["7777", "zg job list --all"]);
@@ -209,7 +131,9 @@ fn errors_name_the_missing_job_node_or_file() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_closed_pipe_ends_a_list_without_an_error() {
+    rootless!();
     let dev = Dev::start(1);
     for _ in 0..10 {
         dev.submit(&["--noop"]);

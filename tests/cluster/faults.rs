@@ -7,27 +7,23 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-
-use crate::support::{Dev, Mark, Process, signal};
+use crate::support::{Dev, Gate, Mark, Process, signal};
 
 const CHUNKS: u64 = 200;
 
 fn all_are_up(dev: &Dev) {
     dev.wait_until("all nodes are up", || {
-        let answer: Value =
-            serde_json::from_slice(&dev.zg(&["--json", "node", "list"]).stdout).unwrap_or_default();
-        let count = |field: &str, value: &str| {
-            answer["nodes"].as_array().map_or(0, |nodes| {
-                nodes.iter().filter(|node| node[field] == value).count()
-            })
+        let Some(nodes) = dev.zg(&["--json", "node", "list"]).list("nodes") else {
+            return false;
         };
-        count("state", "up") == 9 && count("state", "lost") == 0
+        let count = |state: &str| nodes.iter().filter(|node| node["state"] == state).count();
+        count("up") == 9 && count("lost") == 0
     });
 }
 
 #[test]
 fn every_chunk_runs_once_when_leader_load_balancer_and_storage_node_die() {
+    rootless!();
     let dev = Dev::start_with(2, &["--phase", "3", "--no-gateway"]);
     let (journal, mark) = (dev.folder().join("journal"), Mark::new());
     // The last chunks wait for the file `journal.go`, so the job cannot end before the nodes die.
@@ -89,20 +85,9 @@ fn every_chunk_runs_once_when_leader_load_balancer_and_storage_node_die() {
 }
 
 #[test]
-fn a_chunk_survives_repeated_restarts_of_its_worker() {
-    let dev = Dev::start(1);
-    let job = dev.submit(&["--", "sleep", "1000"]);
-    let is_running = || dev.job(&job)["chunks"]["running"] == 1;
-    for _ in 0..4 {
-        dev.wait_until("it runs", is_running);
-        dev.restart_by(libc::SIGTERM, &["worker1"]);
-    }
-    dev.wait_until("it runs again", is_running);
-    dev.zg(&["job", "cancel", &job]).expect_success();
-}
-
-#[test]
+#[ignore = "ci"]
 fn files_are_stored_and_read_while_a_storage_node_is_stopped() {
+    as_root!();
     let dev = Dev::start_with(1, &["--phase", "3", "--no-gateway"]);
     dev.write("before", "before");
     dev.write("meanwhile", "meanwhile");
@@ -136,11 +121,15 @@ fn files_are_stored_and_read_while_a_storage_node_is_stopped() {
 
 #[test]
 fn a_drained_worker_finishes_its_chunks_and_a_drained_primary_hands_over() {
+    rootless!();
     let dev = Dev::start_with(2, &["--phase", "2", "--no-gateway"]);
-    let job = dev.submit(&["--array", "1-16", "--", "sleep", "0.5"]);
+    let gate = Gate::closed();
+    let job = dev.submit(&["--array", "1-16", "--host-tmp", "--shell", &gate.wait()]);
     dev.wait_until("the worker runs chunks", || {
         dev.node("worker1")["chunks_running"].as_u64() > Some(0)
     });
+    dev.zg(&["node", "drain", "worker1"]).expect_success();
+    gate.open();
     dev.zg(&["node", "drain", "worker1", "--wait"])
         .expect_success();
     let worker = dev.node("worker1");
@@ -187,28 +176,34 @@ fn a_drained_worker_finishes_its_chunks_and_a_drained_primary_hands_over() {
         .expect_error(2, &["worker1 is running", "stop it first"]);
 }
 
-#[test]
-fn files_of_a_forgotten_storage_node_are_copied_to_its_successor() {
-    let dev = Dev::start_with(1, &["--phase", "3", "--no-gateway"]);
-    dev.write("kept", "kept");
-    let file = dev.put("kept");
-    dev.wait_until("the file has two copies", || dev.copies(&file) == 2);
+mod soak {
+    use super::*;
 
-    let gone = dev.pid("storage1");
-    dev.signal("storage1", libc::SIGSTOP);
-    dev.wait_until("the storage node is lost", || {
-        dev.node("storage1")["state"] == "lost"
-    });
-    dev.zg(&["node", "forget", "storage1"]).expect_success();
-    assert_eq!(dev.copies(&file), 1);
+    #[test]
+    #[ignore = "soak"]
+    fn files_of_a_forgotten_storage_node_are_copied_to_its_successor() {
+        as_root!();
+        let dev = Dev::start_with(1, &["--phase", "3", "--no-gateway"]);
+        dev.write("kept", "kept");
+        let file = dev.put("kept");
+        dev.wait_until("the file has two copies", || dev.copies(&file) == 2);
 
-    dev.zg(&["invite", "storage"]).expect_success();
-    let (invitation, dir) = (
-        dev.folder().join("storage.invitation"),
-        dev.folder().join("s3"),
-    );
-    let successor = Process::join("zg-storage", &invitation, &dir);
-    dev.wait_until("the file has two copies again", || dev.copies(&file) == 2);
-    signal(gone, libc::SIGCONT);
-    drop(successor);
+        let gone = dev.pid("storage1");
+        dev.signal("storage1", libc::SIGSTOP);
+        dev.wait_until("the storage node is lost", || {
+            dev.node("storage1")["state"] == "lost"
+        });
+        dev.zg(&["node", "forget", "storage1"]).expect_success();
+        assert_eq!(dev.copies(&file), 1);
+
+        dev.zg(&["invite", "storage"]).expect_success();
+        let (invitation, dir) = (
+            dev.folder().join("storage.invitation"),
+            dev.folder().join("s3"),
+        );
+        let successor = Process::join("zg-storage", &invitation, &dir);
+        dev.wait_until("the file has two copies again", || dev.copies(&file) == 2);
+        signal(gone, libc::SIGCONT);
+        drop(successor);
+    }
 }

@@ -11,6 +11,7 @@ use crate::support::Dev;
 
 #[test]
 fn a_stored_file_is_restored_unchanged() {
+    rootless!();
     let dev = Dev::start(1);
 
     // Larger than the window of a transfer, and not a whole number of blocks.
@@ -60,7 +61,9 @@ fn a_stored_file_is_restored_unchanged() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn get_writes_into_a_pipe_or_through_a_link_without_replacing_it() {
+    rootless!();
     let dev = Dev::start(1);
     dev.write("five", "five\n");
     let file = &dev.put("five");
@@ -106,6 +109,7 @@ fn get_writes_into_a_pipe_or_through_a_link_without_replacing_it() {
 
 #[test]
 fn standard_input_is_stored() {
+    rootless!();
     let dev = Dev::start(1);
     for content in ["from a pipe\n", ""] {
         let mut command = dev.command(&["file", "put", "-"]);

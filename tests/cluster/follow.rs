@@ -50,6 +50,7 @@ impl Reader {
 
 #[test]
 fn followers_read_lines_as_they_are_written() {
+    rootless!();
     let dev = Dev::start(1);
     let go = dev.folder().join("end of lines");
     let path = go.to_string_lossy().into_owned();
@@ -102,7 +103,9 @@ fn followers_read_lines_as_they_are_written() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn followers_miss_no_line_when_leader_load_balancer_and_worker_die() {
+    as_root!();
     let dev = Dev::start_with(2, &["--phase", "3", "--no-gateway"]);
     let go = dev.folder().join("end of lines");
     let mut run = Reader::start(
@@ -131,7 +134,7 @@ fn followers_miss_no_line_when_leader_load_balancer_and_worker_die() {
     run.expect_lines(2..10);
 
     // The next attempt writes the same lines again.
-    let worker = until(|| chunk()["node"].as_str().map(str::to_owned)).expect("it runs");
+    let worker = until("it runs", || chunk()["node"].as_str().map(str::to_owned));
     dev.signal(&dev.name_of("id", worker), libc::SIGKILL);
     run.expect_lines(10..20);
 

@@ -8,6 +8,7 @@ fn submit_file(dev: &Dev, arguments: &[&str]) -> String {
 
 #[test]
 fn jobs_of_a_graph_run_in_dependency_order_and_pass_on_results() {
+    rootless!();
     let dev = Dev::start(1);
     dev.write("words", "one two three\n");
     dev.write(
@@ -113,7 +114,9 @@ command = ["false"]
 }
 
 #[test]
+#[ignore = "ci"]
 fn an_invalid_graph_file_submits_nothing() {
+    rootless!();
     let dev = Dev::start(1);
     let before = dev.submit(&["--noop"]);
     let cases = [
@@ -156,7 +159,9 @@ fn an_invalid_graph_file_submits_nothing() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_canceled_graph_starts_nothing() {
+    rootless!();
     let dev = Dev::start(1);
     let jobs = "[[job]]\nname = 'a'\nhold = true\ncommand = ['true']\n\
                 [[job]]\nafter = 'any:a'\ncommand = ['true']\n[[job]]\nafter = 'fail:a'\ncommand = ['true']\n";
@@ -176,6 +181,7 @@ fn a_canceled_graph_starts_nothing() {
 
 #[test]
 fn a_job_waits_for_the_one_that_makes_its_inputs() {
+    rootless!();
     let dev = Dev::start(1);
     let first = dev.submit(&[
         "--hold",
@@ -211,7 +217,9 @@ fn a_job_waits_for_the_one_that_makes_its_inputs() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_resubmitted_job_reruns_its_aborted_dependents() {
+    rootless!();
     let dev = Dev::start(1);
     let marker = dev.folder().join("fixed");
     let script = format!(
@@ -285,6 +293,7 @@ fn a_resubmitted_job_reruns_its_aborted_dependents() {
 
 #[test]
 fn the_definition_of_a_job_is_shown_and_can_be_submitted_again() {
+    rootless!();
     let dev = Dev::start(1);
     let options = [
         "--mem",
@@ -325,8 +334,9 @@ fn the_definition_of_a_job_is_shown_and_can_be_submitted_again() {
 
 #[test]
 fn the_time_limit_of_a_running_chunk_is_changed() {
+    rootless!();
     let dev = Dev::start(1);
-    let job = dev.submit(&["--time-limit", "1h", "--", "sleep", "60"]);
+    let job = dev.submit(&["--time-limit", "1h", "--", "sleep", "1000"]);
     dev.wait_until("the chunk runs", || dev.job(&job)["chunks"]["running"] == 1);
     dev.zg(&["job", "set", &job, "--time-limit", "1s"])
         .expect_success();
@@ -335,8 +345,9 @@ fn the_time_limit_of_a_running_chunk_is_changed() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_chunk_that_runs_out_of_memory_is_retried_with_more() {
+    as_root!(Cgroups);
     let dev = Dev::start(1);
     let script = "echo $ZG_MEM; head -c 60M /dev/zero | tail -c 60M > /dev/null";
     let job = dev.submit(&[

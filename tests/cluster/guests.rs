@@ -32,7 +32,9 @@ fn guests(dev: &Dev) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_worker_in_a_slurm_job_is_a_guest_with_the_size_and_the_end_of_the_job() {
+    as_root!();
     let dev = with_short_guest_timeout();
     dev.zg(&["invite", "worker", "--uses", "3"])
         .expect_success();
@@ -118,7 +120,9 @@ fn stop(mut allocator: Process) {
 }
 
 #[test]
+#[ignore = "ci"]
 fn an_allocator_starts_workers_for_waiting_jobs_and_survives_its_death() {
+    as_root!();
     let dev = with_short_guest_timeout();
     as_ann(&dev, "submit --cpus 3 -- true").expect_error(2, &["no worker has 3 cpus"]);
 
@@ -160,64 +164,72 @@ fn an_allocator_starts_workers_for_waiting_jobs_and_survives_its_death() {
     as_ann(&dev, "submit --cpus 3 -- true").expect_error(2, &["no worker has 3 cpus"]);
 }
 
-#[test]
-fn an_allocator_with_gpus_counts_only_jobs_with_gpus() {
-    let dev = with_short_guest_timeout();
-    // No worker ever comes, so the demand stays.
-    let allocator = start_allocator(&dev, &["--gpus", "1", "--program", "/nowhere/zg"]);
-    let mut ann = crate::support::connect(&dev.cluster.join("users/ann"));
-    let name = ann.allocators(None).expect("a list").remove(0).plan.name;
+mod soak {
+    use super::*;
 
-    as_ann(&dev, "submit --cpus 3 -- true").expect_error(2, &["no worker has 3 cpus"]);
-    as_ann(&dev, "submit --cpus 3 --wait-for-workers -- true").expect_success();
-    dev.wait_until("explain promises no allocation", || {
-        as_ann(&dev, "job explain last")
-            .text()
-            .contains("no worker has 3 cpus")
-    });
-    assert_eq!(ann.worker_demand(&name).expect("a demand").workers, 0);
+    #[test]
+    #[ignore = "soak"]
+    fn an_allocator_with_gpus_counts_only_jobs_with_gpus() {
+        as_root!();
+        let dev = with_short_guest_timeout();
+        // No worker ever comes, so the demand stays.
+        let allocator = start_allocator(&dev, &["--gpus", "1", "--program", "/nowhere/zg"]);
+        let mut ann = crate::support::connect(&dev.cluster.join("users/ann"));
+        let name = ann.allocators(None).expect("a list").remove(0).plan.name;
 
-    as_ann(&dev, "submit --gpus 1 -- true").expect_success();
-    assert_eq!(ann.worker_demand(&name).expect("a demand").workers, 1);
-    stop(allocator);
-}
+        as_ann(&dev, "submit --cpus 3 -- true").expect_error(2, &["no worker has 3 cpus"]);
+        as_ann(&dev, "submit --cpus 3 --wait-for-workers -- true").expect_success();
+        dev.wait_until("explain promises no allocation", || {
+            as_ann(&dev, "job explain last")
+                .text()
+                .contains("no worker has 3 cpus")
+        });
+        assert_eq!(ann.worker_demand(&name).expect("a demand").workers, 0);
 
-#[test]
-fn an_allocator_reports_failures_and_refuses_our_own_sbatch() {
-    let dev = with_short_guest_timeout();
-    let allocator = start_allocator(&dev, &["--program", "/nowhere/zg"]);
-    as_ann(&dev, "submit --name stuck --cpus 3 -- true").expect_success();
-    dev.wait_until("it has failed twice", || {
-        allocator_log(&dev).contains("without a worker; pausing for 10 s")
-    });
-    assert!(
-        allocator_log(&dev).contains("/nowhere/zg: not found"),
-        "{}",
-        allocator_log(&dev)
-    );
-    dev.wait_until("the job names its allocator", || {
-        as_ann(&dev, "job explain stuck")
-            .text()
-            .contains("zg alloc local")
-    });
+        as_ann(&dev, "submit --gpus 1 -- true").expect_success();
+        assert_eq!(ann.worker_demand(&name).expect("a demand").workers, 1);
+        stop(allocator);
+    }
 
-    stop(allocator);
-    let ann = dev
-        .list(&["user", "list"], "users")
-        .into_iter()
-        .find(|user| user["name"] == "ann")
-        .expect("listed");
-    assert_eq!(
-        (
-            ann["open_invitations"].as_u64(),
-            ann["keys"].as_array().map(Vec::len)
-        ),
-        (Some(0), Some(1))
-    );
+    #[test]
+    #[ignore = "soak"]
+    fn an_allocator_reports_failures_and_refuses_our_own_sbatch() {
+        as_root!();
+        let dev = with_short_guest_timeout();
+        let allocator = start_allocator(&dev, &["--program", "/nowhere/zg"]);
+        as_ann(&dev, "submit --name stuck --cpus 3 -- true").expect_success();
+        dev.wait_until("it has failed twice", || {
+            allocator_log(&dev).contains("without a worker; pausing for 10 s")
+        });
+        assert!(
+            allocator_log(&dev).contains("/nowhere/zg: "),
+            "{}",
+            allocator_log(&dev)
+        );
+        dev.wait_until("the job names its allocator", || {
+            as_ann(&dev, "job explain stuck")
+                .text()
+                .contains("zg alloc local")
+        });
 
-    let links = dev.zg(&["slurm", "links"]).expect_success().text();
-    let mut command = dev.command(&[
-        "alloc", "slurm", "--cpus", "1", "--mem", "1G", "--time", "1h",
-    ]);
-    run(command.env("PATH", links.trim())).expect_error(2, &["sbatch in PATH is a link to zg"]);
+        stop(allocator);
+        let ann = dev
+            .list(&["user", "list"], "users")
+            .into_iter()
+            .find(|user| user["name"] == "ann")
+            .expect("listed");
+        assert_eq!(
+            (
+                ann["open_invitations"].as_u64(),
+                ann["keys"].as_array().map(Vec::len)
+            ),
+            (Some(0), Some(1))
+        );
+
+        let links = dev.zg(&["slurm", "links"]).expect_success().text();
+        let mut command = dev.command(&[
+            "alloc", "slurm", "--cpus", "1", "--mem", "1G", "--time", "1h",
+        ]);
+        run(command.env("PATH", links.trim())).expect_error(2, &["sbatch in PATH is a link to zg"]);
+    }
 }

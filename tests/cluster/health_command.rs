@@ -15,7 +15,9 @@ fn until_failure(dev: &Dev, line: &str) {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_worker_takes_nothing_while_its_health_command_fails() {
+    as_root!();
     let dev = Dev::start(2);
     check_with(&dev, "true");
     let old = dev.submit(&["--node", "worker1", "--", "sleep", "1000"]);
@@ -65,28 +67,8 @@ fn a_worker_takes_nothing_while_its_health_command_fails() {
 }
 
 #[test]
-fn a_health_command_that_hangs_never_passes_and_is_killed() {
-    let dev = Dev::start(1);
-    let mark = Mark::new();
-    check_with(
-        &dev,
-        &format!("echo reading /data; {} sleep 1000", mark.variable()),
-    );
-    let job = dev.submit(&["--", "true"]);
-    mark.wait_for(1);
-    until_failure(&dev, "its first run has not ended");
-
-    until_failure(&dev, "timed out after 30 s: reading /data");
-    mark.expect_gone();
-    let explained = dev.zg(&["job", "explain", &job]).text();
-    assert!(
-        explained.contains("health_command fails on all workers"),
-        "{explained}"
-    );
-}
-
-#[test]
 fn the_children_of_a_health_command_end_with_it() {
+    rootless!();
     let dev = Dev::start(1);
     let mark = Mark::new();
     let done = dev.write("done", "");
@@ -100,4 +82,31 @@ fn the_children_of_a_health_command_end_with_it() {
 
     dev.write("done", "yes");
     mark.expect_gone();
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_health_command_that_hangs_never_passes_and_is_killed() {
+        as_root!();
+        let dev = Dev::start(1);
+        let mark = Mark::new();
+        check_with(
+            &dev,
+            &format!("echo reading /data; {} sleep 1000", mark.variable()),
+        );
+        let job = dev.submit(&["--", "true"]);
+        mark.wait_for(1);
+        until_failure(&dev, "its first run has not ended");
+
+        until_failure(&dev, "timed out after 30 s: reading /data");
+        mark.expect_gone();
+        let explained = dev.zg(&["job", "explain", &job]).text();
+        assert!(
+            explained.contains("health_command fails on all workers"),
+            "{explained}"
+        );
+    }
 }

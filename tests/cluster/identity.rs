@@ -8,6 +8,7 @@ use crate::support::{Dev, Process, balance, run, shell};
 
 #[test]
 fn each_login_signs_with_its_own_key_until_it_is_revoked() {
+    rootless!();
     let dev = Dev::start(1);
     let pay = "ledger account transfer operator '1.5 ZIG'";
     let second = "add ann; zg user add ann; by laptop login ann.invitation";
@@ -43,7 +44,9 @@ fn each_login_signs_with_its_own_key_until_it_is_revoked() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_removed_person_leaves_the_money_to_the_heir() {
+    as_root!();
     let dev = Dev::start(1);
     let before =
         "add gone; add heir; by gone ledger protocol add Pi '7 ZIG' --pay '1 ZIG/cpu-hour'";
@@ -65,7 +68,9 @@ fn a_removed_person_leaves_the_money_to_the_heir() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_second_operator_signs_as_the_operator() {
+    as_root!();
     let dev = Dev::start(1);
     let line = "add paid; zg key add; by second login operator.invitation; by second ledger account issue paid '1 ZIG'";
     shell(&dev, line).expect_success();
@@ -74,6 +79,7 @@ fn a_second_operator_signs_as_the_operator() {
 
 #[test]
 fn a_token_does_not_get_the_money_of_its_account() {
+    rootless!();
     let dev = Dev::start(1);
     shell(&dev, "add rich; add other").expect_success();
     let steal = |token: &str, command: &str| {
@@ -101,7 +107,9 @@ fn a_token_does_not_get_the_money_of_its_account() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn an_order_holds_only_the_names_of_secrets() {
+    as_root!();
     let dev = Dev::start(1);
     shell(&dev, "add buyer; echo value | by buyer secret set PASSWORD").expect_success();
     let soon = dev.json(&["ledger", "show"])["ledger"]["epoch"]
@@ -137,7 +145,9 @@ fn an_order_holds_only_the_names_of_secrets() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn an_operator_invites_a_worker_for_its_owner() {
+    as_root!();
     let dev = Dev::start(1);
     dev.zg(&["invite", "worker", "--owner", "nobody"])
         .expect_error(3, &["no account nobody"]);
@@ -156,7 +166,9 @@ fn an_operator_invites_a_worker_for_its_owner() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn an_audit_refuses_a_history_without_the_record_that_it_has_verified() {
+    as_root!();
     let restart = |dev: Dev, script: &str| {
         let folder = dev.stop();
         run(Command::new("sh")

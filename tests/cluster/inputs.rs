@@ -16,8 +16,9 @@ fn bytes(length: usize, seed: u32) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_node_reports_how_its_programs_have_read_their_inputs() {
+    as_root!();
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let before = dev.inputs_of("worker1");
     dev.write("small", bytes(1000, 1));
@@ -49,8 +50,9 @@ fn a_node_reports_how_its_programs_have_read_their_inputs() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once() {
+    as_root!();
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let fetched = || {
         dev.inputs_of("worker1")["bytes_fetched"]
@@ -115,8 +117,9 @@ fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_large_input_is_read_from_the_storage_node_of_this_machine() {
+    as_root!();
     let dev = Dev::start(1);
     let large = dev.write("large", bytes(20 * MIB, 4));
     let stdin = fs::File::open(large).expect("it is there");
@@ -182,8 +185,9 @@ fn a_large_input_is_read_from_the_storage_node_of_this_machine() {
 /// While an overlay copies up a directory, it blocks the renames of its disk and waits for the
 /// mount. The cluster has its own disk, so that a deadlock stops no other test.
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn directories_of_the_inputs_can_be_changed_while_files_arrive() {
+    as_root!();
     let disk = SmallDisk::mount(512);
     let dev = Dev::start_on(&disk);
     for number in 0..2000 {
@@ -206,8 +210,9 @@ fn directories_of_the_inputs_can_be_changed_while_files_arrive() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn changing_a_directory_of_results_does_not_wait_for_storage() {
+    as_root!();
     let disk = SmallDisk::mount(512);
     let dev = Dev::start_on(&disk);
 

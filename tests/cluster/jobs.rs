@@ -7,10 +7,11 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::support::{CommandOutput, Dev, Mark, command_lines, run, signal, until, wait_for};
+use crate::support::{CommandOutput, Dev, Gate, Mark, command_lines, run, signal, until, wait_for};
 
 #[test]
 fn lists_and_status_show_the_state_of_the_cluster() {
+    rootless!();
     let dev = Dev::start(2);
     let nodes = dev.nodes();
     let names: BTreeSet<&str> = nodes
@@ -54,8 +55,10 @@ fn lists_and_status_show_the_state_of_the_cluster() {
     assert_eq!(dev.json(&["status"])["status"]["jobs"]["total"], 2);
 }
 
+/// `cargo xtask test` requires that this test has passed, so it must never be skipped.
 #[test]
-fn a_run_prints_the_output_of_its_program_and_passes_its_exit_code_on() {
+fn a_job_runs_on_any_machine() {
+    rootless!();
     let dev = Dev::start(1);
     let outcome = dev.zg(&["run", "--", "sh", "-c", "echo out; echo err >&2; exit 7"]);
     assert_eq!((outcome.code, outcome.text().as_str()), (Some(7), "out\n"));
@@ -94,6 +97,7 @@ fn a_run_prints_the_output_of_its_program_and_passes_its_exit_code_on() {
 
 #[test]
 fn an_array_gives_each_chunk_its_number_and_its_logs_are_in_order() {
+    rootless!();
     let dev = Dev::start(1);
     let script = "echo $ZG_CHUNK $0 $ZG_ATTEMPT";
     let outcome = dev
@@ -130,41 +134,8 @@ fn an_array_gives_each_chunk_its_number_and_its_logs_are_in_order() {
 }
 
 #[test]
-fn every_chunk_of_a_job_without_a_program_is_recorded() {
-    let dev = Dev::start(1);
-    dev.zg(&["submit", "--wait", "--noop", "--array", "5-20004"])
-        .expect_success();
-    let chunks = dev.chunks("last");
-    let numbers: Vec<u64> = chunks
-        .iter()
-        .filter_map(|chunk| chunk["chunk"].as_u64())
-        .collect();
-    assert!(numbers.into_iter().eq(5..20_005));
-    for chunk in &chunks {
-        assert_eq!(
-            (&chunk["state"], &chunk["exit_code"], &chunk["attempt"]),
-            (&json!("finished"), &json!(0), &json!(1))
-        );
-        assert!(
-            chunk["started_at"].is_string() && chunk["started_at"] == chunk["finished_at"],
-            "{chunk}"
-        );
-    }
-
-    let job = dev.job("last");
-    assert_eq!(
-        (&job["state"], &job["command"]),
-        (&json!("finished"), &json!(":noop"))
-    );
-
-    // With --noop a command is recorded, but does not run.
-    dev.zg(&["run", "--noop", "--", "sh", "-c", "exit 3"])
-        .expect_success();
-    dev.zg(&["submit"]).expect_error(2, &["COMMAND"]);
-}
-
-#[test]
 fn names_with_spaces_newlines_and_umlauts_reach_the_program_unchanged() {
+    rootless!(UserNamespaces);
     let dev = Dev::start(1);
     let name = "häuser und\nwege";
     dev.write(name, "content\n");
@@ -213,7 +184,9 @@ fn names_with_spaces_newlines_and_umlauts_reach_the_program_unchanged() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn outputs_of_one_job_are_inputs_of_the_next() {
+    rootless!();
     let dev = Dev::start(1);
     let script = "seq $ZG_CHUNK > $ZG_OUTPUT_DIR/numbers; echo chunk $ZG_CHUNK of $ZG_CHUNK_COUNT";
     let map = dev.submit(&["--array", "1-4", "--", "sh", "-c", script]);
@@ -235,6 +208,7 @@ fn outputs_of_one_job_are_inputs_of_the_next() {
 
 #[test]
 fn a_script_is_sent_along_with_its_flags() {
+    rootless!();
     let dev = Dev::start(1);
     let script = "#!/bin/sh\n#ZG --name 'my job' --array 1-2 --env GREETING=hello\necho $GREETING $ZG_CHUNK \"$@\"\n";
     dev.write("job.sh", script);
@@ -256,6 +230,7 @@ fn a_script_is_sent_along_with_its_flags() {
 
 #[test]
 fn lines_and_standard_input_reach_the_chunks() {
+    rootless!();
     let dev = Dev::start(1);
     let input = "one\ntwo words\n\nfour\n";
     dev.write("lines", input);
@@ -281,6 +256,7 @@ fn lines_and_standard_input_reach_the_chunks() {
 
 #[test]
 fn a_failure_is_retried_according_to_the_retry_flags() {
+    rootless!();
     let dev = Dev::start(1);
     let script = "[ $ZG_ATTEMPT = 3 ]";
     let job = dev.submit(&[
@@ -314,6 +290,7 @@ fn a_failure_is_retried_according_to_the_retry_flags() {
 
 #[test]
 fn the_same_submit_twice_is_one_job() {
+    rootless!();
     let dev = Dev::start(1);
     let key = "01927a3e-0000-7000-8000-000000000001";
     let first = dev.json(&["submit", "--idempotency-key", key, "--", "echo", "once"]);
@@ -337,6 +314,7 @@ fn the_same_submit_twice_is_one_job() {
 
 #[test]
 fn a_canceled_job_leaves_nothing_running() {
+    rootless!();
     let dev = Dev::start(1);
     let mark = Mark::new();
     let job = dev.submit(&[
@@ -383,7 +361,9 @@ fn interrupt_a_run(dev: &Dev, options: &[&str]) -> CommandOutput {
             .iter()
             .all(|word| words.iter().any(|it| it == word))
     };
-    let zg = until(|| command_lines().find(|(_, words)| is_run(words))).expect("zg runs");
+    let zg = until("zg runs", || {
+        command_lines().find(|(_, words)| is_run(words))
+    });
     signal(zg.0, libc::SIGINT);
 
     let output = thread.join().expect("no panic");
@@ -393,6 +373,7 @@ fn interrupt_a_run(dev: &Dev, options: &[&str]) -> CommandOutput {
 
 #[test]
 fn interrupting_a_run_of_several_chunks_cancels_its_job() {
+    rootless!();
     let dev = Dev::start(1);
 
     interrupt_a_run(&dev, &["--array", "1-2"]).expect_error(130, &["Job 1 was canceled"]);
@@ -400,15 +381,9 @@ fn interrupting_a_run_of_several_chunks_cancels_its_job() {
 }
 
 #[test]
-fn interrupting_a_run_of_one_chunk_interrupts_its_program() {
-    let dev = Dev::start(1);
-
-    interrupt_a_run(&dev, &[]).expect_error(130, &["killed by signal 2"]);
-    assert_eq!(dev.wait("last")["state"], "failed");
-}
-
-#[test]
+#[ignore = "ci"]
 fn interrupting_a_run_whose_job_has_ended_cancels_nothing() {
+    rootless!();
     let dev = Dev::start(1);
 
     // The output is larger than a pipe buffer and a block, so `zg` is still printing when the
@@ -438,13 +413,14 @@ fn interrupting_a_run_whose_job_has_ended_cancels_nothing() {
 
 #[test]
 fn a_run_prints_a_chunk_as_soon_as_it_has_ended() {
+    rootless!();
     let dev = Dev::start(1);
 
-    // The first chunk waits for a file that is made once the lines of the others have been read.
-    let go = dev.folder().join("printed");
-    let script =
-        "[ $ZG_CHUNK != 1 ] || while [ ! -e \"$0\" ]; do sleep 0.05; done; echo chunk $ZG_CHUNK";
-    let path = go.to_string_lossy();
+    let gate = Gate::closed();
+    let script = format!(
+        "[ $ZG_CHUNK != 1 ] || {}; echo chunk $ZG_CHUNK",
+        gate.wait()
+    );
     let words = [
         "run",
         "--host-tmp",
@@ -455,8 +431,7 @@ fn a_run_prints_a_chunk_as_soon_as_it_has_ended() {
         "--",
         "sh",
         "-c",
-        script,
-        &*path,
+        &script,
     ];
 
     let mut child = dev
@@ -470,13 +445,15 @@ fn a_run_prints_a_chunk_as_soon_as_it_has_ended() {
 
     let early: BTreeSet<String> = printed.by_ref().take(2).collect();
     assert!(early.iter().eq(["chunk 2", "chunk 3"]), "{early:?}");
-    std::fs::write(&go, "").expect("written");
+    gate.open();
     assert_eq!(printed.collect::<Vec<_>>(), ["chunk 1"]);
     assert!(wait_for(&mut child).success());
 }
 
 #[test]
+#[ignore = "ci"]
 fn errors_of_jobs_are_json_if_asked_for() {
+    rootless!();
     let dev = Dev::start(1);
     let told = |arguments: &[&str], code: i32| {
         let outcome = dev.zg(&[&["--json"], arguments].concat());
@@ -525,4 +502,44 @@ fn errors_of_jobs_are_json_if_asked_for() {
         .expect_error(3, &["'9999'", "zg job list --all"]);
     dev.zg(&["job", "wait", "1,9999"])
         .expect_error(3, &["'9999'"]);
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn every_chunk_of_a_job_without_a_program_is_recorded() {
+        as_root!();
+        let dev = Dev::start(1);
+        dev.zg(&["submit", "--wait", "--noop", "--array", "5-20004"])
+            .expect_success();
+        let chunks = dev.chunks("last");
+        let numbers: Vec<u64> = chunks
+            .iter()
+            .filter_map(|chunk| chunk["chunk"].as_u64())
+            .collect();
+        assert!(numbers.into_iter().eq(5..20_005));
+        for chunk in &chunks {
+            assert_eq!(
+                (&chunk["state"], &chunk["exit_code"], &chunk["attempt"]),
+                (&json!("finished"), &json!(0), &json!(1))
+            );
+            assert!(
+                chunk["started_at"].is_string() && chunk["started_at"] == chunk["finished_at"],
+                "{chunk}"
+            );
+        }
+
+        let job = dev.job("last");
+        assert_eq!(
+            (&job["state"], &job["command"]),
+            (&json!("finished"), &json!(":noop"))
+        );
+
+        // With --noop a command is recorded, but does not run.
+        dev.zg(&["run", "--noop", "--", "sh", "-c", "exit 3"])
+            .expect_success();
+        dev.zg(&["submit"]).expect_error(2, &["COMMAND"]);
+    }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::support::{Dev, Mark, signal, try_signal};
+use crate::support::{Dev, Gate, Mark, signal, try_signal};
 
 /// Appends lines of its attempt and a count to `lines`, until it has seen the file `go`.
 const WRITER: &str = r#"i=0
@@ -77,7 +77,9 @@ impl Writer {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_run_is_frozen_before_it_starts_elsewhere_even_if_its_worker_hangs() {
+    as_root!(Ptrace);
     let dev = a_cluster();
     let writer = Writer::start(&dev, &[], WRITER);
 
@@ -97,43 +99,9 @@ fn a_run_is_frozen_before_it_starts_elsewhere_even_if_its_worker_hangs() {
 }
 
 #[test]
-fn a_worker_that_hangs_for_less_than_the_wait_restarts_nothing_even_if_it_is_forgotten() {
-    let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
-    let writer = Writer::start(&dev, &[], WRITER);
-
-    signal(writer.pid, libc::SIGSTOP);
-    dev.wait_until("the worker is lost", || {
-        dev.node(&writer.worker)["state"] == "lost"
-    });
-    sleep(Duration::from_secs(2));
-    assert_eq!(dev.job(&writer.job)["state"], "running");
-
-    dev.zg(&["node", "forget", &writer.worker]).expect_success();
-    sleep(Duration::from_secs(3));
-    assert_eq!(dev.job(&writer.job)["state"], "running");
-    assert_eq!(writer.attempts(), [1]);
-    assert!(!writer.is_frozen());
-    signal(writer.pid, libc::SIGCONT);
-}
-
-#[test]
-fn a_master_that_hangs_pauses_the_run_and_its_time_limit() {
-    let dev = a_cluster();
-    let writer = Writer::start(&dev, &["--time-limit", "12s"], WRITER);
-
-    let master = dev.pid("master1");
-    signal(master, libc::SIGSTOP);
-    dev.wait_until("it is frozen", || writer.is_frozen());
-    sleep(Duration::from_secs(7));
-
-    signal(master, libc::SIGCONT);
-    dev.wait_until("it is thawed", || !writer.is_frozen());
-    writer.finish(&dev);
-    assert_eq!(writer.attempts(), [1]);
-}
-
-#[test]
+#[ignore = "ci"]
 fn a_stopped_worker_returns_its_run_only_when_that_has_ended() {
+    as_root!(Ptrace);
     let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
     let script = format!("trap '' TERM; {WRITER}");
     let writer = Writer::start(&dev, &["--grace", "3s"], &script);
@@ -148,6 +116,7 @@ fn a_stopped_worker_returns_its_run_only_when_that_has_ended() {
 
 #[test]
 fn a_killed_worker_frees_its_run_when_it_is_back() {
+    rootless!(Ptrace);
     let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
     let writer = Writer::start(&dev, &[], WRITER);
 
@@ -160,9 +129,15 @@ fn a_killed_worker_frees_its_run_when_it_is_back() {
 
 #[test]
 fn dependent_jobs_see_what_a_canceled_run_writes_while_it_stops() {
+    rootless!(Ptrace);
     let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
-    let script = format!("trap 'sleep 2; echo saved > checkpoint; exit' TERM; {WRITER}");
-    let writer = Writer::start(&dev, &["--name", "train"], &script);
+    let gate = Gate::closed();
+    let script = format!(
+        "trap '{}; echo saved > checkpoint; exit' TERM; {WRITER}",
+        gate.wait()
+    );
+    let options = ["--name", "train", "--host-tmp", "--grace", "60s"];
+    let writer = Writer::start(&dev, &options, &script);
 
     dev.zg(&["job", "cancel", &writer.job]).expect_success();
     assert_eq!(dev.job(&writer.job)["state"], "stopping");
@@ -174,6 +149,10 @@ fn dependent_jobs_see_what_a_canceled_run_writes_while_it_stops() {
         let options = ["--name", "train", "--after", after, "--cwd", cwd];
         dev.submit(&[&options[..], &["--", "cat", "checkpoint"]].concat())
     });
+    // A later job overtakes them, so they have had their chance to start too early.
+    dev.zg(&["run", "--no-input", "--", "true"])
+        .expect_success();
+    gate.open();
     for job in dependents {
         dev.expect_finished(&job);
     }
@@ -181,10 +160,13 @@ fn dependent_jobs_see_what_a_canceled_run_writes_while_it_stops() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_canceled_run_without_a_lease_is_stopping_too() {
+    as_root!(Ptrace);
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
-    let script = "trap '' TERM; echo ready; sleep 100";
-    let job = dev.submit(&["--grace", "2s", "--", "sh", "-c", script]);
+    let gate = Gate::closed();
+    let script = format!("trap '' TERM; echo ready; {}", gate.wait());
+    let job = dev.submit(&["--host-tmp", "--grace", "60s", "--", "sh", "-c", &script]);
     dev.wait_until("it ignores SIGTERM", || {
         dev.zg(&["job", "logs", &job]).text().contains("ready")
     });
@@ -192,11 +174,14 @@ fn a_canceled_run_without_a_lease_is_stopping_too() {
     dev.zg(&["job", "cancel", &job]).expect_success();
 
     assert_eq!(dev.job(&job)["chunks"]["stopping"], 1);
+    gate.open();
     assert_eq!(dev.wait(&job)["state"], "canceled");
 }
 
 #[test]
+#[ignore = "ci"]
 fn copies_that_would_share_a_directory_are_refused() {
+    as_root!(Ptrace);
     let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
 
     let output = dev.zg(&["submit", "--redundancy", "2", "--cwd", "/tmp", "--", "true"]);
@@ -206,34 +191,9 @@ fn copies_that_would_share_a_directory_are_refused() {
 }
 
 #[test]
-fn a_frozen_run_does_not_notice_it_and_no_signal_wakes_it() {
-    let dev = a_cluster();
-    // `script` stops itself when its child is stopped.
-    let script = r#"script -qec 'sh -c "$INNER"' /dev/null"#;
-    let inner = format!("INNER=trap 'echo 9 9 >> lines' CONT; {WRITER}");
-    let mark = Mark::new();
-    let writer = Writer::start(&dev, &["--env", &inner, "--env", mark.variable()], script);
-
-    let master = dev.pid("master1");
-    signal(master, libc::SIGSTOP);
-    dev.wait_until("it is frozen", || writer.is_frozen());
-    signal(master, libc::SIGCONT);
-    dev.wait_until("it is thawed", || !writer.is_frozen());
-    assert_eq!(writer.attempts(), [1], "it has received SIGCONT");
-
-    signal(master, libc::SIGSTOP);
-    dev.wait_until("it is frozen", || writer.is_frozen());
-    for process in mark.processes() {
-        try_signal(process, libc::SIGCONT);
-    }
-    assert!(writer.is_frozen());
-
-    signal(master, libc::SIGCONT);
-    writer.finish(&dev);
-}
-
-#[test]
+#[ignore = "ci"]
 fn a_run_that_may_not_be_repeated_fails_when_its_worker_stops() {
+    as_root!(Ptrace);
     let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
     let writer = Writer::start(&dev, &["--crash-limit", "0"], WRITER);
 
@@ -244,7 +204,9 @@ fn a_run_that_may_not_be_repeated_fails_when_its_worker_stops() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn neither_a_resubmission_nor_the_next_chunk_starts_beside_a_stopping_run() {
+    as_root!(Ptrace);
     let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
     let script = format!(
         "mkdir lock || exit 1; trap 'sleep 2; rmdir lock; exit' TERM; {WRITER}; rmdir lock"
@@ -263,4 +225,77 @@ fn neither_a_resubmission_nor_the_next_chunk_starts_beside_a_stopping_run() {
     let again = dev.json(&["job", "resubmit", &writer.job])["job"]["number"].to_string();
     fs::write(writer.directory.join("go"), "").expect("written");
     dev.expect_finished(&again);
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_worker_that_hangs_for_less_than_the_wait_restarts_nothing_even_if_it_is_forgotten() {
+        as_root!(Ptrace);
+        let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
+        let writer = Writer::start(&dev, &[], WRITER);
+
+        signal(writer.pid, libc::SIGSTOP);
+        dev.wait_until("the worker is lost", || {
+            dev.node(&writer.worker)["state"] == "lost"
+        });
+        sleep(Duration::from_secs(2));
+        assert_eq!(dev.job(&writer.job)["state"], "running");
+
+        dev.zg(&["node", "forget", &writer.worker]).expect_success();
+        sleep(Duration::from_secs(3));
+        assert_eq!(dev.job(&writer.job)["state"], "running");
+        assert_eq!(writer.attempts(), [1]);
+        assert!(!writer.is_frozen());
+        signal(writer.pid, libc::SIGCONT);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_master_that_hangs_pauses_the_run_and_its_time_limit() {
+        as_root!(Ptrace);
+        let dev = a_cluster();
+        let writer = Writer::start(&dev, &["--time-limit", "12s"], WRITER);
+
+        let master = dev.pid("master1");
+        signal(master, libc::SIGSTOP);
+        dev.wait_until("it is frozen", || writer.is_frozen());
+        sleep(Duration::from_secs(7));
+
+        signal(master, libc::SIGCONT);
+        dev.wait_until("it is thawed", || !writer.is_frozen());
+        writer.finish(&dev);
+        assert_eq!(writer.attempts(), [1]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_frozen_run_does_not_notice_it_and_no_signal_wakes_it() {
+        as_root!(Ptrace, Program("script"));
+        let dev = a_cluster();
+        // `script` stops itself when its child is stopped.
+        let script = r#"script -qec 'sh -c "$INNER"' /dev/null"#;
+        let inner = format!("INNER=trap 'echo 9 9 >> lines' CONT; {WRITER}");
+        let mark = Mark::new();
+        let writer = Writer::start(&dev, &["--env", &inner, "--env", mark.variable()], script);
+
+        let master = dev.pid("master1");
+        signal(master, libc::SIGSTOP);
+        dev.wait_until("it is frozen", || writer.is_frozen());
+        signal(master, libc::SIGCONT);
+        dev.wait_until("it is thawed", || !writer.is_frozen());
+        assert_eq!(writer.attempts(), [1], "it has received SIGCONT");
+
+        signal(master, libc::SIGSTOP);
+        dev.wait_until("it is frozen", || writer.is_frozen());
+        for process in mark.processes() {
+            try_signal(process, libc::SIGCONT);
+        }
+        assert!(writer.is_frozen());
+
+        signal(master, libc::SIGCONT);
+        writer.finish(&dev);
+    }
 }

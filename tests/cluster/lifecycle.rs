@@ -10,12 +10,13 @@ use serde_json::json;
 use xtask::DevProcess;
 
 use crate::support::{
-    Dev, Mark, Process, ZG, copy_program, isolate_network, mounts_of, processes_of, role_command,
-    run, short_folder, until, zg,
+    Dev, Mark, Process, ZG, copy_program, mounts_of, processes_of, run, short_folder, wait_until,
+    zg,
 };
 
 #[test]
 fn a_stopped_cluster_resumes_and_neither_stop_nor_kill_leaves_anything_behind() {
+    rootless!();
     let dev = Dev::with_gateway(1);
     let (dir, mark) = (dev.cluster.clone(), Mark::new());
     dev.write("kept", "kept");
@@ -76,20 +77,18 @@ fn a_stopped_cluster_resumes_and_neither_stop_nor_kill_leaves_anything_behind() 
 
 #[test]
 fn a_temporary_cluster_is_found_while_it_runs_and_removes_its_directory() {
+    rootless!();
     let folder = short_folder();
     let mut command = zg(&["dev", "--workers", "1"]);
     command
         .env("TMPDIR", folder.path())
         .env("XDG_RUNTIME_DIR", folder.path());
-    isolate_network();
+
     let mut dev = DevProcess::start(command.stderr(Stdio::null())).expect("it starts");
 
-    let found = until(|| {
-        let output = run(zg(&["run", "--", "echo", "found"]).env("XDG_RUNTIME_DIR", folder.path()));
-        (output.code == Some(0)).then(|| output.text())
-    });
+    let found = run(zg(&["run", "--", "echo", "found"]).env("XDG_RUNTIME_DIR", folder.path()));
     let status = dev.stop().expect("it is ours");
-    assert_eq!(found.as_deref(), Some("found\n"));
+    assert_eq!(found.expect_success().text(), "found\n");
     assert!(status.success(), "{status}");
     let left: Vec<_> = std::fs::read_dir(folder.path())
         .expect("it is there")
@@ -100,8 +99,9 @@ fn a_temporary_cluster_is_found_while_it_runs_and_removes_its_directory() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn an_ordinary_user_gets_a_core_for_each_worker_and_a_clean_end_and_a_login_wins() {
+    as_root!();
     const NOBODY: u32 = 65_534;
     let (folder, other) = (short_folder(), Dev::start(1));
     let (home, temporary) = (folder.path(), folder.path().join("tmp"));
@@ -134,7 +134,7 @@ fn an_ordinary_user_gets_a_core_for_each_worker_and_a_clean_end_and_a_login_wins
             .matches(" worker ")
             .count()
     };
-    assert!(until(|| (workers() == 2).then_some(())).is_some());
+    wait_until("both workers are listed", || workers() == 2);
 
     // A listed worker may not have reached the load balancer yet, so each is asked by name.
     let script = "grep Cpus_allowed_list /proc/self/status";
@@ -160,29 +160,4 @@ fn an_ordinary_user_gets_a_core_for_each_worker_and_a_clean_end_and_a_login_wins
         std::fs::read_dir(&temporary).expect("it is there").count(),
         0
     );
-}
-
-#[test]
-fn every_role_is_a_command_of_zg_and_runs_under_its_own_name() {
-    for role in ["master", "loadbalancer", "storage", "worker", "gateway"] {
-        for option in ["-h", "--help", "-V", "--version"] {
-            let alone = role_command(&format!("zg-{role}"))
-                .arg(option)
-                .output()
-                .expect("it exists");
-            let inside = Command::new(ZG)
-                .args([role, option])
-                .output()
-                .expect("it exists");
-            assert!(
-                alone.status.success() && alone.stderr.is_empty(),
-                "{role} {option}: {alone:?}"
-            );
-            assert!(
-                String::from_utf8_lossy(&alone.stdout).contains(&format!("zg-{role} ")),
-                "{alone:?}"
-            );
-            assert_eq!(alone, inside);
-        }
-    }
 }

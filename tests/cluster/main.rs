@@ -4,6 +4,13 @@
 //! order and side by side. They do not repeat the checks of the simulator (`crates/sim/tests`) or
 //! of the tests of a single role. They cover sockets, mounts, disks, signals, and the texts that
 //! people read.
+//!
+//! The first line of a test chooses its kind of worker, `rootless!` or `as_root!`, and lists what
+//! else it needs. A test that must reach the checkout on any machine has neither, and runs as the
+//! user who started it.
+
+#[macro_use]
+mod support;
 
 mod commands;
 mod compatibility;
@@ -45,7 +52,6 @@ mod segments;
 mod servers;
 mod slurm;
 mod soak;
-mod support;
 mod terminal;
 mod transfers;
 mod trees;

@@ -51,7 +51,9 @@ fn buy(dev: &Dev, sellers: &[&str], blocks: &str) -> String {
 
 fn settled(dev: &Dev, agreement: &str) -> Value {
     let shown = || dev.json(&["ledger", "market", "agreement", agreement])["agreement"].clone();
-    until(|| Some(shown()).filter(|shown| shown["state"] == "SETTLED")).expect("it is settled")
+    until("it is settled", || {
+        Some(shown()).filter(|shown| shown["state"] == "SETTLED")
+    })
 }
 
 fn verdicts(agreement: &Value) -> Vec<&Value> {
@@ -110,8 +112,9 @@ fn logs(dev: &Dev) -> String {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn bought_workers_run_the_job_and_are_paid_for_it() {
+    as_root!();
     let dev = Dev::with_gateway(1);
     let _workers = open_market(&dev);
 
@@ -157,113 +160,9 @@ fn bought_workers_run_the_job_and_are_paid_for_it() {
 }
 
 #[test]
-#[ignore = "needs root"]
-fn anybody_can_verify_the_history_and_see_who_earned_what() {
-    let dev = Dev::with_gateway(1);
-    let _workers = open_market(&dev);
-
-    for _ in 0..2 {
-        buy_and_run(&dev, &["bob", "carol"], "1-3", "sleep 1");
-    }
-    let verified = dev.json(&["ledger", "audit"])["audit"].clone();
-    assert!(verified["commands"].as_u64() > Some(10), "{verified}");
-    let early = dev.json(&["ledger", "audit", "--at", "5"])["audit"].clone();
-    assert_eq!(early["number"], 5);
-
-    let earnings =
-        dev.json(&["ledger", "account", "earnings", "--account", "bob"])["earnings"].clone();
-    assert_eq!(
-        (&earnings[0]["customer"], &earnings[0]["protocols"]),
-        (&json!("alice"), &json!("0.0000 ZIG"))
-    );
-
-    let history = dev.json(&["ledger", "account", "history", "bob"])["history"].clone();
-    let sums = history
-        .as_array()
-        .expect("a list")
-        .iter()
-        .map(|row| row["sum"].as_str().expect("a sum"));
-    let sum: f64 = sums
-        .map(|sum| {
-            sum.trim_end_matches(" ZIG")
-                .parse::<f64>()
-                .expect("a number")
-        })
-        .sum();
-    assert_eq!(earnings[0]["sum"], format!("{sum:.4} ZIG"));
-
-    check_all_lists(&dev);
-}
-
-#[test]
-#[ignore = "needs root"]
-fn two_workers_decide_when_the_third_never_finishes() {
-    let dev = Dev::start(1);
-    let _workers = open_market(&dev);
-
-    let before = SELLERS.map(|seller| units(&dev, seller));
-    let hangs = format!(
-        "test $ZG_NODE_ID = {} && sleep 1000; sleep 1; echo $ZG_CHUNK",
-        uuid_of(&dev, "dave-pc")
-    );
-    buy_and_run(&dev, &SELLERS, "1-3", &hangs);
-    assert!(
-        SELLERS
-            .iter()
-            .zip(before)
-            .all(|(seller, before)| units(&dev, seller) > before)
-    );
-    assert_eq!(logs(&dev), "1\n2\n3\n");
-}
-
-#[test]
-#[ignore = "needs root"]
-fn a_program_that_differs_everywhere_costs_no_seller_anything() {
-    let dev = Dev::start(1);
-    let _workers = open_market(&dev);
-
-    let before = SELLERS.map(|seller| units(&dev, seller));
-    let agreement = buy_and_run(
-        &dev,
-        &SELLERS,
-        "1",
-        "sleep 2; echo $ZG_NODE_ID > $ZG_OUTPUT_DIR/who",
-    );
-    assert_eq!(verdicts(&agreement), ["pass"; 3], "{agreement}");
-    assert!(
-        SELLERS
-            .iter()
-            .zip(before)
-            .all(|(seller, before)| units(&dev, seller) > before)
-    );
-    let explained = shell(&dev, "by alice job explain last").text();
-    assert!(
-        explained.contains("who") && explained.contains("differ"),
-        "{explained}"
-    );
-}
-
-#[test]
-#[ignore = "needs root"]
-fn a_program_that_outvotes_one_copy_after_the_other_costs_no_seller_anything() {
-    let dev = Dev::start(1);
-    let _workers = open_market(&dev);
-
-    let bob = uuid_of(&dev, "bob-pc");
-    let carol = uuid_of(&dev, "carol-pc");
-    let program = format!(
-        "case $ZG_CHUNK.$ZG_NODE_ID in 1.{bob} | 2.{carol}) echo 4;; *) sleep 2; echo 5;; esac"
-    );
-    let agreement = buy_and_run(&dev, &SELLERS, "1-2", &program);
-
-    let explained = shell(&dev, "by alice explain last").text();
-    assert_eq!(explained.matches("was wrong").count(), 2, "{explained}");
-    assert_eq!(verdicts(&agreement), ["pass"; 3], "{agreement}");
-}
-
-#[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_bought_job_sees_nothing_of_the_sellers_machine() {
+    as_root!(Program("/usr/bin/python3"));
     let dev = Dev::start(1);
     let _workers = open_market(&dev);
 
@@ -294,8 +193,9 @@ fn a_bought_job_sees_nothing_of_the_sellers_machine() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_failed_check_ends_the_lease() {
+    as_root!();
     let dev = Dev::with_gateway(1);
     let _workers = open_market(&dev);
 
@@ -316,8 +216,9 @@ fn a_failed_check_ends_the_lease() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn the_majority_of_three_copies_decides_and_the_differing_copy_is_kept() {
+    as_root!();
     let dev = Dev::with_gateway(1);
     let _workers = open_market(&dev);
 
@@ -351,22 +252,6 @@ fn the_majority_of_three_copies_decides_and_the_differing_copy_is_kept() {
     check_all_lists(&dev);
 }
 
-#[test]
-#[ignore = "needs root"]
-fn following_a_job_ends_with_its_agreement() {
-    let dev = Dev::start(1);
-    let _workers = open_market(&dev);
-
-    // Not at once: of two commands of a key that cross, the ledger refuses the older one.
-    for (seller, verb) in [("bob", "submit --follow"), ("carol", "run")] {
-        let agreement = buy(&dev, &[seller], "8");
-        let line = format!("by alice {verb} --agreement {agreement} -- sleep 1000");
-        let words = ["the agreement ended before job", "zg ledger market attach"];
-        shell(&dev, &line).expect_error(1, &words);
-    }
-    shell(&dev, "by alice job cancel all").expect_success();
-}
-
 /// Returns the senders of the letters in an account's mailbox.
 fn writers(connection: &mut Connection, account: &str) -> Vec<Value> {
     let account = connection
@@ -387,8 +272,9 @@ fn writers(connection: &mut Connection, account: &str) -> Vec<Value> {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_waiting_worker_exchanges_endpoints_with_its_buyer() {
+    as_root!();
     let dev = Dev::with_gateway(1);
     let _workers = open_market(&dev);
 
@@ -431,4 +317,134 @@ fn a_waiting_worker_exchanges_endpoints_with_its_buyer() {
     );
 
     check_all_lists(&dev);
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn anybody_can_verify_the_history_and_see_who_earned_what() {
+        as_root!();
+        let dev = Dev::with_gateway(1);
+        let _workers = open_market(&dev);
+
+        for _ in 0..2 {
+            buy_and_run(&dev, &["bob", "carol"], "1-3", "sleep 1");
+        }
+        let verified = dev.json(&["ledger", "audit"])["audit"].clone();
+        assert!(verified["commands"].as_u64() > Some(10), "{verified}");
+        let early = dev.json(&["ledger", "audit", "--at", "5"])["audit"].clone();
+        assert_eq!(early["number"], 5);
+
+        let earnings =
+            dev.json(&["ledger", "account", "earnings", "--account", "bob"])["earnings"].clone();
+        assert_eq!(
+            (&earnings[0]["customer"], &earnings[0]["protocols"]),
+            (&json!("alice"), &json!("0.0000 ZIG"))
+        );
+
+        let history = dev.json(&["ledger", "account", "history", "bob"])["history"].clone();
+        let sums = history
+            .as_array()
+            .expect("a list")
+            .iter()
+            .map(|row| row["sum"].as_str().expect("a sum"));
+        let sum: f64 = sums
+            .map(|sum| {
+                sum.trim_end_matches(" ZIG")
+                    .parse::<f64>()
+                    .expect("a number")
+            })
+            .sum();
+        assert_eq!(earnings[0]["sum"], format!("{sum:.4} ZIG"));
+
+        check_all_lists(&dev);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn two_workers_decide_when_the_third_never_finishes() {
+        as_root!();
+        let dev = Dev::start(1);
+        let _workers = open_market(&dev);
+
+        let before = SELLERS.map(|seller| units(&dev, seller));
+        let hangs = format!(
+            "test $ZG_NODE_ID = {} && sleep 1000; sleep 1; echo $ZG_CHUNK",
+            uuid_of(&dev, "dave-pc")
+        );
+        buy_and_run(&dev, &SELLERS, "1-3", &hangs);
+        assert!(
+            SELLERS
+                .iter()
+                .zip(before)
+                .all(|(seller, before)| units(&dev, seller) > before)
+        );
+        assert_eq!(logs(&dev), "1\n2\n3\n");
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_program_that_differs_everywhere_costs_no_seller_anything() {
+        as_root!();
+        let dev = Dev::start(1);
+        let _workers = open_market(&dev);
+
+        let before = SELLERS.map(|seller| units(&dev, seller));
+        let agreement = buy_and_run(
+            &dev,
+            &SELLERS,
+            "1",
+            "sleep 2; echo $ZG_NODE_ID > $ZG_OUTPUT_DIR/who",
+        );
+        assert_eq!(verdicts(&agreement), ["pass"; 3], "{agreement}");
+        assert!(
+            SELLERS
+                .iter()
+                .zip(before)
+                .all(|(seller, before)| units(&dev, seller) > before)
+        );
+        let explained = shell(&dev, "by alice job explain last").text();
+        assert!(
+            explained.contains("who") && explained.contains("differ"),
+            "{explained}"
+        );
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_program_that_outvotes_one_copy_after_the_other_costs_no_seller_anything() {
+        as_root!();
+        let dev = Dev::start(1);
+        let _workers = open_market(&dev);
+
+        let bob = uuid_of(&dev, "bob-pc");
+        let carol = uuid_of(&dev, "carol-pc");
+        let program = format!(
+            "case $ZG_CHUNK.$ZG_NODE_ID in 1.{bob} | 2.{carol}) echo 4;; *) sleep 2; echo 5;; esac"
+        );
+        let agreement = buy_and_run(&dev, &SELLERS, "1-2", &program);
+
+        let explained = shell(&dev, "by alice explain last").text();
+        assert_eq!(explained.matches("was wrong").count(), 2, "{explained}");
+        assert_eq!(verdicts(&agreement), ["pass"; 3], "{agreement}");
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn following_a_job_ends_with_its_agreement() {
+        as_root!();
+        let dev = Dev::start(1);
+        let _workers = open_market(&dev);
+
+        // Not at once: of two commands of a key that cross, the ledger refuses the older one.
+        for (seller, verb) in [("bob", "submit --follow"), ("carol", "run")] {
+            let agreement = buy(&dev, &[seller], "8");
+            let line = format!("by alice {verb} --agreement {agreement} -- sleep 1000");
+            let words = ["the agreement ended before job", "zg ledger market attach"];
+            shell(&dev, &line).expect_error(1, &words);
+        }
+        shell(&dev, "by alice job cancel all").expect_success();
+    }
 }

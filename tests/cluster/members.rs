@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::support::{Dev, Process, free_port, run, short_folder, typed, until, zg};
+use crate::support::{Dev, Process, free_port, run, short_folder, typed, until, wait_until, zg};
 
 fn expect_runs(dev: &Dev) {
     let job = dev.submit(&["--array", "0-3", "--", "true"]);
@@ -25,90 +25,8 @@ fn node_in(dir: &Path) -> Option<String> {
 }
 
 #[test]
-fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_log() {
-    let dev = Dev::start_with(2, &["--masters", "3"]);
-    let masters = || {
-        let answer = dev.zg(&["--json", "node", "list"]);
-        let nodes: Value = serde_json::from_slice(&answer.stdout).unwrap_or_default();
-        let nodes = nodes["nodes"].as_array().cloned().unwrap_or_default();
-        nodes
-            .into_iter()
-            .filter(|node| node["role"] == "master")
-            .collect::<Vec<_>>()
-    };
-
-    let before = dev.submit(&["--array", "0-9", "--", "true"]);
-    typed(&dev, "echo old | zg secret set KEY").expect_success();
-    fs::remove_dir_all(dev.cluster.join("master2/log")).expect("it is removed");
-    dev.signal("master2", libc::SIGKILL);
-    dev.wait_until("master2 refuses to start", || {
-        dev.logs().contains("zg node remove-master")
-    });
-
-    dev.zg(&["invite", "master", "--uses", "3"])
-        .expect_success();
-    let invitation = dev.folder().join("master.invitation");
-    let mut successors = Vec::new();
-    for n in [2, 1, 3] {
-        let dir = dev.folder().join(format!("new{n}"));
-        successors.push(Process::join("zg-master", &invitation, &dir));
-        dev.wait_until("the new master has caught up", || {
-            let Some(id) = node_in(&dir) else {
-                return false;
-            };
-            let is_member = |node: &Value| node["is_learner"] == false && node["state"] == "up";
-            masters()
-                .iter()
-                .any(|node| node["id"] == *id && is_member(node))
-        });
-        expect_runs(&dev);
-        // If this master is the leader, it hands over the leadership before it is removed.
-        dev.zg(&["node", "remove-master", &format!("master{n}")])
-            .expect_success();
-        expect_runs(&dev);
-    }
-
-    // All masters listed in the other nodes' settings have been replaced.
-    assert!(masters().iter().all(|node| {
-        node["name"]
-            .as_str()
-            .is_some_and(|name| name.ends_with("-master"))
-    }));
-    dev.expect_finished(&before);
-    assert_eq!(
-        dev.chunks(&before).len(),
-        10,
-        "the founders' state is preserved"
-    );
-    assert_eq!(
-        dev.zg(&["run", "--secret", "KEY", "--", "printenv", "KEY"])
-            .expect_success()
-            .text(),
-        "old\n"
-    );
-
-    assert!(
-        dev.logs().contains("removed from the group"),
-        "a removed master ends: {}",
-        dev.logs()
-    );
-    dev.wait_until("it stays down", || {
-        dev.logs()
-            .contains("master3 was removed from the cluster, so it is not")
-    });
-
-    // Nodes remember the new masters.
-    for node in ["worker1", "loadbalancer1", "storage1"] {
-        dev.signal(node, libc::SIGKILL);
-    }
-    dev.write("input", "data");
-    dev.wait_until("jobs with inputs run again", || {
-        dev.zg(&["run", "--input", "input", "--", "true"]).code == Some(0)
-    });
-}
-
-#[test]
 fn a_cluster_grows_from_one_master_with_one_command_per_process() {
+    rootless!();
     let folder = short_folder();
     let dir = folder.path().join("c");
     let zg = |arguments: &[&str]| run(zg(arguments).current_dir(folder.path()));
@@ -148,33 +66,26 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
 
     let _master = Process::start("zg-master", &dir, "m1/settings.toml", &[]);
     let zg = |arguments: &[&str]| zg(&[&["--cluster", "c"][..], arguments].concat());
-    let nodes = || serde_json::from_slice::<Value>(&zg(&["--json", "node", "list"]).stdout).ok();
     let has = |id: &str, state: &str| {
-        nodes().is_some_and(|nodes| {
-            let nodes = nodes["nodes"].as_array().cloned().unwrap_or_default();
-            nodes
-                .iter()
-                .any(|node| node["id"] == *id && node["state"] == *state)
-        })
+        let nodes = until("the master answers", || {
+            zg(&["--json", "node", "list"]).list("nodes")
+        });
+        nodes
+            .iter()
+            .any(|node| node["id"] == *id && node["state"] == *state)
     };
 
     let mut processes = Vec::new();
     for role in ["storage", "loadbalancer", "worker"] {
-        let ready = until(|| zg(&["invite", role]).code.filter(|code| *code == 0));
-        assert!(
-            ready.is_some(),
-            "{}",
-            fs::read_to_string(dir.join("m1/settings.toml.log")).unwrap_or_default()
-        );
+        wait_until("the master invites", || {
+            zg(&["invite", role]).code == Some(0)
+        });
         let invitation = folder.path().join(format!("{role}.invitation"));
         let data = folder.path().join(role);
         processes.push(Process::join(&format!("zg-{role}"), &invitation, &data));
-        let log = || fs::read_to_string(data.with_extension("log")).unwrap_or_default();
-        assert!(
-            until(|| node_in(&data).filter(|id| has(id, "up"))).is_some(),
-            "{}",
-            log()
-        );
+        until("the node is up", || {
+            node_in(&data).filter(|id| has(id, "up"))
+        });
         // Each invitation admits one node.
         let other = folder.path().join("other");
         let refused = Process::join(&format!("zg-{role}"), &invitation, &other)
@@ -184,7 +95,9 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
     }
 
     assert_eq!(
-        zg(&["run", "--", "echo", "hello"]).expect_success().text(),
+        zg(&["run", "--no-input", "--", "echo", "hello"])
+            .expect_success()
+            .text(),
         "hello\n"
     );
     let events = zg(&["events"]).text();
@@ -199,11 +112,9 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
     let data = folder.path().join("worker");
     let id = node_in(&data).expect("it has joined");
     worker.signal(libc::SIGTERM);
-    assert!(
-        until(|| (!has(&id, "up") && !has(&id, "lost")).then_some(())).is_some(),
-        "{:?}",
-        nodes()
-    );
+    wait_until("the worker has left", || {
+        !has(&id, "up") && !has(&id, "lost")
+    });
 
     let settings = data.join("settings.toml");
     let start = |masters: &str| {
@@ -225,10 +136,95 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
             .trim_matches('"')
     };
     let _worker = start(&format!("{} {}", value("endpoint = "), value("key = ")));
-    assert!(
-        until(|| has(&id, "up").then_some(())).is_some(),
-        "{:?}",
-        nodes()
-    );
+    wait_until("the worker is back", || has(&id, "up"));
     drop(worker);
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_log() {
+        as_root!();
+        let dev = Dev::start_with(2, &["--masters", "3"]);
+        let masters = || {
+            let nodes = until("the masters answer", || {
+                dev.zg(&["--json", "node", "list"]).list("nodes")
+            });
+            nodes
+                .into_iter()
+                .filter(|node| node["role"] == "master")
+                .collect::<Vec<_>>()
+        };
+
+        let before = dev.submit(&["--array", "0-9", "--", "true"]);
+        typed(&dev, "echo old | zg secret set KEY").expect_success();
+        fs::remove_dir_all(dev.cluster.join("master2/log")).expect("it is removed");
+        dev.signal("master2", libc::SIGKILL);
+        dev.wait_until("master2 refuses to start", || {
+            dev.logs().contains("zg node remove-master")
+        });
+
+        dev.zg(&["invite", "master", "--uses", "3"])
+            .expect_success();
+        let invitation = dev.folder().join("master.invitation");
+        let mut successors = Vec::new();
+        for n in [2, 1, 3] {
+            let dir = dev.folder().join(format!("new{n}"));
+            successors.push(Process::join("zg-master", &invitation, &dir));
+            dev.wait_until("the new master has caught up", || {
+                let Some(id) = node_in(&dir) else {
+                    return false;
+                };
+                let is_member = |node: &Value| node["is_learner"] == false && node["state"] == "up";
+                masters()
+                    .iter()
+                    .any(|node| node["id"] == *id && is_member(node))
+            });
+            expect_runs(&dev);
+            // If this master is the leader, it hands over the leadership before it is removed.
+            dev.zg(&["node", "remove-master", &format!("master{n}")])
+                .expect_success();
+            expect_runs(&dev);
+        }
+
+        // All masters listed in the other nodes' settings have been replaced.
+        assert!(masters().iter().all(|node| {
+            node["name"]
+                .as_str()
+                .is_some_and(|name| name.ends_with("-master"))
+        }));
+        dev.expect_finished(&before);
+        assert_eq!(
+            dev.chunks(&before).len(),
+            10,
+            "the founders' state is preserved"
+        );
+        assert_eq!(
+            dev.zg(&["run", "--secret", "KEY", "--", "printenv", "KEY"])
+                .expect_success()
+                .text(),
+            "old\n"
+        );
+
+        assert!(
+            dev.logs().contains("removed from the group"),
+            "a removed master ends: {}",
+            dev.logs()
+        );
+        dev.wait_until("it stays down", || {
+            dev.logs()
+                .contains("master3 was removed from the cluster, so it is not")
+        });
+
+        // Nodes remember the new masters.
+        for node in ["worker1", "loadbalancer1", "storage1"] {
+            dev.signal(node, libc::SIGKILL);
+        }
+        dev.write("input", "data");
+        dev.wait_until("jobs with inputs run again", || {
+            dev.zg(&["run", "--input", "input", "--", "true"]).code == Some(0)
+        });
+    }
 }

@@ -5,10 +5,11 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::support::{Dev, address_of, scrape, until};
+use crate::support::{Dev, address_of, scrape, wait_until};
 
 #[test]
 fn every_role_serves_metrics_at_its_listed_address() {
+    rootless!();
     let dev = Dev::start_with(1, &["--no-borrow", "--metrics", "--no-gateway"]);
     dev.write("a", [7; 5000]);
     dev.put("a");
@@ -23,12 +24,9 @@ fn every_role_serves_metrics_at_its_listed_address() {
                 .iter()
                 .all(|(name, least)| found.get(*name).is_some_and(|value| value >= least))
         };
-        let found = until(|| Some(scrape(address)).filter(is_met));
-        assert!(
-            found.is_some(),
-            "{node} does not report {wanted:?}: {:#?}",
-            scrape(address)
-        );
+        wait_until(&format!("{node} reports {wanted:?}"), || {
+            is_met(&scrape(address))
+        });
     };
 
     expect(
@@ -67,7 +65,9 @@ fn every_role_serves_metrics_at_its_listed_address() {
 pub const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../doc/alerts.yml");
 
 #[test]
+#[ignore = "ci"]
 fn the_alert_rules_name_metrics_that_exist() {
+    as_root!();
     let dev = Dev::start_with(1, &["--no-borrow", "--metrics", "--no-gateway"]);
     let list: Value =
         serde_json::from_slice(&fs::read(dev.cluster.join("metrics.json")).expect("it is there"))

@@ -25,7 +25,9 @@ fn worker_of_mal(dev: &Dev, name: &str) -> Process {
 }
 
 #[test]
+#[ignore = "ci"]
 fn the_name_of_a_worker_shadows_no_node_of_the_cluster() {
+    as_root!();
     let dev = Dev::with_gateway(1);
     shell(&dev, "add mal; add ann").expect_success();
     let _workers = ["worker1", "gpu"].map(|name| worker_of_mal(&dev, name));
@@ -48,7 +50,9 @@ fn the_name_of_a_worker_shadows_no_node_of_the_cluster() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn the_name_of_a_project_blocks_no_other_project_and_no_account() {
+    as_root!();
     let dev = Dev::with_gateway(1);
     let take = "by mal project add chem --member bob; by mal project add carol
         by mal project add phys; by mal project remove phys";

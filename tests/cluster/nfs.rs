@@ -7,6 +7,7 @@ use crate::support::Dev;
 /// NFS refuses an exclusive lock on a descriptor that is open only for reading.
 #[test]
 fn every_lock_of_a_server_is_on_a_writable_descriptor() {
+    rootless!();
     let dev = Dev::start(1);
     for name in ["master1", "loadbalancer1", "storage1"] {
         let descriptors = fs::read_dir(format!("/proc/{}/fdinfo", dev.pid(name))).expect("it runs");

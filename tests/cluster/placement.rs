@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::time::UNIX_EPOCH;
 
-use crate::support::{Dev, sample};
+use crate::support::{Dev, Gate, sample};
 
 const MIB: u64 = 1 << 20;
 const WORKERS: [&str; 4] = ["worker1", "worker2", "worker3", "worker4"];
@@ -77,8 +77,9 @@ fn workers_of(dev: &Dev, job: &str) -> BTreeSet<String> {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_job_goes_to_the_worker_that_has_its_input() {
+    as_root!();
     let dev = with_four_workers();
     for worker in WORKERS {
         write(&dev, &format!("for-{worker}"), 8 * MIB);
@@ -114,22 +115,21 @@ fn a_job_goes_to_the_worker_that_has_its_input() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn one_hot_file_still_uses_all_workers() {
+    as_root!();
     let dev = with_four_workers();
     write(&dev, "hot", 16 * MIB);
     run(&dev, &["--input", "hot"], "cksum hot");
-    let job = run(
-        &dev,
-        &["--array", "1-8", "--input", "hot"],
-        "cksum hot; sleep 0.3",
-    );
+    let gate = Gate::closed();
+    let options = ["--array", "1-8", "--input", "hot", "--host-tmp"];
+    let job = submit(&dev, &options, &format!("cksum hot; {}", gate.wait()));
+    dev.wait_until("four chunks run", || {
+        dev.job(&job)["chunks"]["running"] == 4
+    });
+    gate.open();
+    dev.expect_finished(&job);
     assert_eq!(workers_of(&dev, &job).len(), 4);
-}
-
-#[test]
-fn an_array_fetches_little_when_it_runs_again() {
-    let dev = with_four_workers();
-    run_array_twice(&dev, SMALL);
 }
 
 pub fn run_array_twice(dev: &Dev, ArraySize { chunks, length }: ArraySize) {
@@ -145,12 +145,6 @@ pub fn run_array_twice(dev: &Dev, ArraySize { chunks, length }: ArraySize) {
     let (first, second) = (fetched_by(dev, run_array), fetched_by(dev, run_array));
     eprintln!("the first run has fetched {first} bytes, and the second {second}");
     assert!(first >= chunks * length && second < first / 10);
-}
-
-#[test]
-fn a_later_stage_fetches_little() {
-    let dev = with_four_workers();
-    run_pipeline(&dev, SMALL);
 }
 
 /// Runs a second stage while the first one runs, and another one after its end.
@@ -183,6 +177,7 @@ pub fn run_pipeline(dev: &Dev, ArraySize { chunks, length }: ArraySize) {
 
 #[test]
 fn a_worker_does_not_fetch_what_it_has_made() {
+    rootless!();
     let dev = with_four_workers();
     run(&dev, &["--node", "worker2"], "head -c 9M /dev/urandom > o");
     assert_eq!(
@@ -196,7 +191,9 @@ fn a_worker_does_not_fetch_what_it_has_made() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn the_second_run_repairs_the_only_copy() {
+    as_root!();
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let lost = || dev.json(&["status"])["status"]["files_lost"].clone();
     // A small file is fetched when it is opened, and a large one while it is read.
@@ -233,51 +230,6 @@ fn the_second_run_repairs_the_only_copy() {
     }
 }
 
-#[test]
-fn deleted_files_leave_the_caches() {
-    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
-    let is_cached = |file: &str| dev.path_in("worker1/cache", file).exists();
-    let read = |name: &str| {
-        write(&dev, name, 2 * MIB);
-        let file = dev.put(name);
-        let job = run(
-            &dev,
-            &["--node", "worker1", "--input", &format!("{file}:in")],
-            "cat in > out; date +%N >> out",
-        );
-        let result = dev.chunks(&job)[0]["outputs"][0]["file"]
-            .as_str()
-            .expect("an output")[..36]
-            .to_owned();
-        assert!(is_cached(&file) && is_cached(&result));
-        (file, job, result)
-    };
-
-    let (kept, _, kept_result) = read("kept");
-    for (name, is_restarted) in [("before", true), ("after", false)] {
-        let (file, job, result) = read(name);
-        dev.zg(&["job", "forget", &job]).expect_success();
-        dev.zg(&["file", "rm", &file]).expect_success();
-        if is_restarted {
-            dev.restart(&["worker1"]);
-        }
-        dev.wait_until("both files have left the cache", || {
-            !is_cached(&file) && !is_cached(&result)
-        });
-        assert!(is_cached(&kept) && is_cached(&kept_result));
-        if is_restarted {
-            dev.configure(&["worker1"], |settings| {
-                format!("sweep_interval_ms = 1000\n{settings}")
-            });
-        }
-    }
-}
-
-#[test]
-fn neither_of_two_storage_nodes_sends_most_of_a_file() {
-    read_from_two_storage_nodes(64 * MIB);
-}
-
 pub fn read_from_two_storage_nodes(length: u64) {
     let dev = Dev::start_with(
         1,
@@ -303,4 +255,73 @@ pub fn read_from_two_storage_nodes(length: u64) {
     let [one, other] = sent();
     eprintln!("the storage nodes have sent {one} and {other} bytes");
     assert!(one.max(other) <= 0.6 * (one + other));
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn an_array_fetches_little_when_it_runs_again() {
+        as_root!();
+        let dev = with_four_workers();
+        run_array_twice(&dev, SMALL);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_later_stage_fetches_little() {
+        as_root!();
+        let dev = with_four_workers();
+        run_pipeline(&dev, SMALL);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn deleted_files_leave_the_caches() {
+        as_root!();
+        let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
+        let is_cached = |file: &str| dev.path_in("worker1/cache", file).exists();
+        let read = |name: &str| {
+            write(&dev, name, 2 * MIB);
+            let file = dev.put(name);
+            let job = run(
+                &dev,
+                &["--node", "worker1", "--input", &format!("{file}:in")],
+                "cat in > out; date +%N >> out",
+            );
+            let result = dev.chunks(&job)[0]["outputs"][0]["file"]
+                .as_str()
+                .expect("an output")[..36]
+                .to_owned();
+            assert!(is_cached(&file) && is_cached(&result));
+            (file, job, result)
+        };
+
+        let (kept, _, kept_result) = read("kept");
+        for (name, is_restarted) in [("before", true), ("after", false)] {
+            let (file, job, result) = read(name);
+            dev.zg(&["job", "forget", &job]).expect_success();
+            dev.zg(&["file", "rm", &file]).expect_success();
+            if is_restarted {
+                dev.restart(&["worker1"]);
+            }
+            dev.wait_until("both files have left the cache", || {
+                !is_cached(&file) && !is_cached(&result)
+            });
+            assert!(is_cached(&kept) && is_cached(&kept_result));
+            if is_restarted {
+                dev.configure(&["worker1"], |settings| {
+                    format!("sweep_interval_ms = 1000\n{settings}")
+                });
+            }
+        }
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn neither_of_two_storage_nodes_sends_most_of_a_file() {
+        as_root!();
+        read_from_two_storage_nodes(64 * MIB);
+    }
 }

@@ -30,100 +30,9 @@ fn growth(dev: &Dev, node: &str, counter: &str, min: f64, work: impl FnOnce()) -
 }
 
 #[test]
-fn the_files_of_chunks_leave_storage_once() {
-    let dev = Dev::start_with(4, &["--no-borrow", "--metrics", "--no-gateway"]);
-    in_folder(
-        &dev,
-        "large",
-        "head -c 160M /dev/urandom | split -b 1M - part-",
-    );
-    let script =
-        "zg run -k --each-file 'part-*' -- cksum {file} > ../sums; cksum part-* | cmp - ../sums";
-    let sent = "ziggurat_sent_bytes_total{kind=\"file_response\"}";
-    let sent = growth(&dev, "storage1", sent, 160.0 * MIB, || {
-        drop(in_folder(&dev, "large", script))
-    });
-    assert!(sent < 1.1 * 160.0 * MIB, "{sent}");
-    let mut workers: Vec<String> = dev
-        .chunks("last")
-        .iter()
-        .map(|chunk| chunk["node"].to_string())
-        .collect();
-    workers.sort();
-    workers.dedup();
-    assert!(workers.len() > 1, "{workers:?}");
-}
-
-#[test]
-fn a_million_rows_add_a_constant_number_of_bytes_to_the_log() {
-    let dev = Dev::start_with(1, &["--no-borrow", "--metrics", "--no-gateway"]);
-    let logged = |table: &str| {
-        // A job has the variables of whoever runs this test.
-        let zg = r#"env -i PATH="$PATH" HOME="$HOME" ZG_CLUSTER="$ZG_CLUSTER" zg"#;
-        let script = format!(
-            "seq 1000000 | {zg} submit --hold --no-input {table} -- echo {{line}}; zg job cancel last.[1-999998]"
-        );
-        let received = "ziggurat_received_bytes_total{kind=\"submit_job\"}";
-        let bytes = growth(&dev, "master1", received, 1.0, || {
-            drop(in_folder(&dev, "rows", &script))
-        });
-        let last = in_folder(
-            &dev,
-            "rows",
-            "zg -q job release last >&2; zg -q job wait last --ignore-failures >&2; zg job logs last.[999999-1000000]",
-        );
-        assert_eq!(last, "999999\n1000000\n");
-        bytes
-    };
-    assert!(
-        logged("--each-line -") < 4096.0
-            && logged("--param other=x --param line=1-1000000") < 4096.0
-    );
-}
-
-#[test]
-fn a_folder_is_read_and_stored_only_where_it_has_changed() {
-    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
-    let folder = dev.folder().join("many");
-    for number in 0..30_000 {
-        let directory = folder.join(format!("d{}", number / 500));
-        fs::create_dir_all(&directory).expect("made");
-        fs::write(
-            directory.join(format!("file-{number}")),
-            format!("{number:0999}"),
-        )
-        .expect("written");
-    }
-
-    let submit = "XDG_CACHE_HOME=$PWD/../cache/c strace -e trace=open,openat -o ../cache/opened zg -q submit --hold -- true";
-    let stored = || dev.list(&["file", "list", "--all"], "files").len();
-    in_folder(
-        &dev,
-        "many",
-        &format!("mkdir ../cache; echo '*.o' > .gitignore; sleep 0.1; {submit}"),
-    );
-
-    let before = stored();
-    let opened = in_folder(
-        &dev,
-        "many",
-        &format!("{submit} >&2; grep -o -e /file- -e '/many/.gitignore\"' ../cache/opened"),
-    );
-    assert_eq!(
-        (opened.as_str(), stored()),
-        ("/many/.gitignore\"\n", before)
-    );
-
-    in_folder(&dev, "many", &format!("echo new > d7/file-new; {submit}"));
-    assert!(
-        (3..=4).contains(&(stored() - before)),
-        "two layers and at most two packs"
-    );
-}
-
-#[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_start_that_waits_for_storage_can_be_canceled_and_times_out() {
+    as_root!();
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     // The worker has the tree. Its programs are so large that they are fetched only when they are
     // read.
@@ -166,7 +75,9 @@ fn a_start_that_waits_for_storage_can_be_canceled_and_times_out() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn every_chunk_of_a_slot_keeps_a_large_file_of_the_same_name() {
+    as_root!();
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     for path in ["$ZG_OUTPUT_DIR/out", "out"] {
         let write = format!("test ! -e {path} && head -c 200K /dev/urandom > {path}");
@@ -178,7 +89,9 @@ fn every_chunk_of_a_slot_keeps_a_large_file_of_the_same_name() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn the_output_of_python_is_not_held_back() {
+    as_root!(Program("/usr/bin/python3"));
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let job = dev.submit(&[
         "--",
@@ -195,36 +108,139 @@ fn the_output_of_python_is_not_held_back() {
     });
 }
 
-#[test]
-fn without_a_sandbox_the_worker_needs_the_same_software() {
-    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
-    let tool = "chmod 755 ..; mkdir -p tool/bin tool/conda-meta; printf '#!/bin/sh\\necho hi\\n' > tool/bin/say; chmod +x tool/bin/say";
-    in_folder(&dev, "bare", tool);
-    let path = "PATH=$PWD/../bare/tool/bin:$PATH";
-    let said = in_folder(&dev, "other", &format!("{path} zg run --no-sandbox -- say"));
-    assert_eq!(said, "hi\n");
+mod soak {
+    use super::*;
 
-    let submit = format!("{path} zg -q submit --hold --no-sandbox -- say");
-    in_folder(
-        &dev,
-        "other",
-        &format!("{submit}; echo >> ../bare/tool/bin/say; zg job release last"),
-    );
-    dev.zg(&["job", "wait", "last"])
-        .expect_error(1, &["does not have your", "bare/tool/bin/say"]);
-}
-
-#[test]
-fn without_fuse_software_is_written_once_for_all_jobs() {
-    let dev = Dev::start_with(1, &["--no-fuse", "--no-gateway"]);
-    let inode = |script: &str| {
+    #[test]
+    #[ignore = "soak"]
+    fn the_files_of_chunks_leave_storage_once() {
+        as_root!();
+        let dev = Dev::start_with(4, &["--no-borrow", "--metrics", "--no-gateway"]);
         in_folder(
             &dev,
-            "p",
-            &format!("{script}; zg run -- stat -c %i tool/bin/a"),
-        )
-    };
-    let first = inode("mkdir -p tool/bin tool/conda-meta; echo 1 > tool/bin/a");
-    assert_eq!(inode("echo other > file"), first);
-    assert_ne!(inode("echo 2 > tool/bin/a"), first);
+            "large",
+            "head -c 160M /dev/urandom | split -b 1M - part-",
+        );
+        let script = "zg run -k --each-file 'part-*' -- cksum {file} > ../sums; cksum part-* | cmp - ../sums";
+        let sent = "ziggurat_sent_bytes_total{kind=\"file_response\"}";
+        let sent = growth(&dev, "storage1", sent, 160.0 * MIB, || {
+            drop(in_folder(&dev, "large", script))
+        });
+        assert!(sent < 1.1 * 160.0 * MIB, "{sent}");
+        let mut workers: Vec<String> = dev
+            .chunks("last")
+            .iter()
+            .map(|chunk| chunk["node"].to_string())
+            .collect();
+        workers.sort();
+        workers.dedup();
+        assert!(workers.len() > 1, "{workers:?}");
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_million_rows_add_a_constant_number_of_bytes_to_the_log() {
+        as_root!();
+        let dev = Dev::start_with(1, &["--no-borrow", "--metrics", "--no-gateway"]);
+        let logged = |table: &str| {
+            let script = format!(
+                "seq 1000000 | zg submit --hold --no-input {table} -- echo {{line}}; zg job cancel last.[1-999998]"
+            );
+            let received = "ziggurat_received_bytes_total{kind=\"submit_job\"}";
+            let bytes = growth(&dev, "master1", received, 1.0, || {
+                drop(in_folder(&dev, "rows", &script))
+            });
+            let last = in_folder(
+                &dev,
+                "rows",
+                "zg -q job release last >&2; zg -q job wait last --ignore-failures >&2; zg job logs last.[999999-1000000]",
+            );
+            assert_eq!(last, "999999\n1000000\n");
+            bytes
+        };
+        assert!(
+            logged("--each-line -") < 4096.0
+                && logged("--param other=x --param line=1-1000000") < 4096.0
+        );
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_folder_is_read_and_stored_only_where_it_has_changed() {
+        as_root!(Program("strace"));
+        let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
+        let folder = dev.folder().join("many");
+        for number in 0..30_000 {
+            let directory = folder.join(format!("d{}", number / 500));
+            fs::create_dir_all(&directory).expect("made");
+            fs::write(
+                directory.join(format!("file-{number}")),
+                format!("{number:0999}"),
+            )
+            .expect("written");
+        }
+
+        let submit = "XDG_CACHE_HOME=$PWD/../cache/c strace -e trace=open,openat -o ../cache/opened zg -q submit --hold -- true";
+        let stored = || dev.list(&["file", "list", "--all"], "files").len();
+        in_folder(
+            &dev,
+            "many",
+            &format!("mkdir ../cache; echo '*.o' > .gitignore; sleep 0.1; {submit}"),
+        );
+
+        let before = stored();
+        let opened = in_folder(
+            &dev,
+            "many",
+            &format!("{submit} >&2; grep -o -e /file- -e '/many/.gitignore\"' ../cache/opened"),
+        );
+        assert_eq!(
+            (opened.as_str(), stored()),
+            ("/many/.gitignore\"\n", before)
+        );
+
+        in_folder(&dev, "many", &format!("echo new > d7/file-new; {submit}"));
+        assert!(
+            (3..=4).contains(&(stored() - before)),
+            "two layers and at most two packs"
+        );
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn without_a_sandbox_the_worker_needs_the_same_software() {
+        as_root!();
+        let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
+        let tool = "chmod 755 ..; mkdir -p tool/bin tool/conda-meta; printf '#!/bin/sh\\necho hi\\n' > tool/bin/say; chmod +x tool/bin/say";
+        in_folder(&dev, "bare", tool);
+        let path = "PATH=$PWD/../bare/tool/bin:$PATH";
+        let said = in_folder(&dev, "other", &format!("{path} zg run --no-sandbox -- say"));
+        assert_eq!(said, "hi\n");
+
+        let submit = format!("{path} zg -q submit --hold --no-sandbox -- say");
+        in_folder(
+            &dev,
+            "other",
+            &format!("{submit}; echo >> ../bare/tool/bin/say; zg job release last"),
+        );
+        dev.zg(&["job", "wait", "last"])
+            .expect_error(1, &["does not have your", "bare/tool/bin/say"]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn without_fuse_software_is_written_once_for_all_jobs() {
+        as_root!();
+        let dev = Dev::start_with(1, &["--no-fuse", "--no-gateway"]);
+        let inode = |script: &str| {
+            in_folder(
+                &dev,
+                "p",
+                &format!("{script}; zg run -- stat -c %i tool/bin/a"),
+            )
+        };
+        let first = inode("mkdir -p tool/bin tool/conda-meta; echo 1 > tool/bin/a");
+        assert_eq!(inode("echo other > file"), first);
+        assert_ne!(inode("echo 2 > tool/bin/a"), first);
+    }
 }

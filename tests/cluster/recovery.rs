@@ -39,6 +39,7 @@ fn expect_job_1(me: &Operator) {
 
 #[test]
 fn a_backup_is_restored_in_place_and_nodes_need_no_restart() {
+    rootless!();
     let (me, mut server, _worker) = a_cluster("backup_dir = \"../../daily\"\n");
     me.says("user add bob");
     fs::write(me.home().join("mine"), "not a backup").expect("written");
@@ -50,16 +51,13 @@ fn a_backup_is_restored_in_place_and_nodes_need_no_restart() {
         .expect_error(1, &["only operators"]);
 
     me.says("backup saved");
-    let daily = until(|| {
+    let daily = until("there is a daily backup", || {
         fs::read_dir(me.home().join("daily"))
             .ok()?
             .flatten()
             .find(|it| it.path().extension() == Some("backup".as_ref()))
     });
-    for path in [
-        me.home().join("saved"),
-        daily.expect("a daily backup").path(),
-    ] {
+    for path in [me.home().join("saved"), daily.path()] {
         assert_eq!(
             fs::metadata(path).expect("it exists").permissions().mode() & 0o777,
             0o600
@@ -119,40 +117,9 @@ fn a_backup_is_restored_in_place_and_nodes_need_no_restart() {
 }
 
 #[test]
-fn a_new_storage_node_takes_over_the_address_of_a_lost_one() {
-    let (me, mut server, _worker) = a_cluster("");
-    let read = |path: &str| fs::read_to_string(me.home().join(path)).expect("settings");
-    let is_bind = |line: &&str| line.contains("bind = ");
-    let old = read("a/storage/settings.toml");
-
-    me.says("invite storage");
-    let mut new = me.start(
-        "s",
-        "storage --join storage.invitation --dir s --name s --address 127.0.0.1",
-    );
-    me.expect_up(5);
-    new.stop();
-    server.stop();
-
-    fs::remove_dir_all(me.home().join("a/storage")).expect("removed");
-    let new = read("s/settings.toml");
-    let lines: Vec<&str> = old
-        .lines()
-        .filter(is_bind)
-        .chain(new.lines().filter(|line| !is_bind(line)))
-        .collect();
-    fs::write(me.home().join("s/settings.toml"), lines.join("\n")).expect("written");
-
-    let _processes = [
-        me.start("s", "storage s/settings.toml"),
-        me.start("a", "server run --dir a"),
-    ];
-    me.says("node forget --force a-storage");
-    runs_a_job(&me);
-}
-
-#[test]
+#[ignore = "ci"]
 fn a_backup_with_files_moves_a_cluster_and_the_old_master_stops() {
+    as_root!();
     let (me, mut old, _worker) =
         a_cluster("records = { journal_bytes = 200 }\nretention = { jobs_s = 99999999 }\n");
     fs::write(me.home().join("password"), "sesame").expect("written");
@@ -168,10 +135,7 @@ fn a_backup_with_files_moves_a_cluster_and_the_old_master_stops() {
             .ok()?
             .file
     };
-    assert!(
-        until(has_journal).is_some(),
-        "the journal moves to a stored file"
-    );
+    until("the journal moves to a stored file", has_journal);
 
     me.says("backup bare");
     me.says("backup --files saved");
@@ -215,49 +179,90 @@ fn a_backup_with_files_moves_a_cluster_and_the_old_master_stops() {
     me.says("--cluster ann ledger audit --accept-restore");
 }
 
-#[test]
-fn one_survivor_of_three_goes_on_and_an_operator_gets_a_new_key() {
-    let (me, mut first, _worker) = a_cluster("");
-    me.says("invite server --uses 2");
-    let mut second = me.start("b", "join server.invitation --dir b --name b");
-    me.expect_up(7);
-    let mut third = me.start("c", "join server.invitation --dir c --name c");
-    me.expect_up(10);
+mod soak {
+    use super::*;
 
-    // This master has joined late, and still has the whole journal.
-    first.stop();
-    me.says("ledger audit");
-    let kept = runs_a_job(&me);
-    let poison = me.json("status")["status"]["commit_index"]
-        .as_u64()
-        .expect("an index")
-        + 1;
-    let dropped = runs_a_job(&me);
-    third.stop();
-    second.stop();
+    #[test]
+    #[ignore = "soak"]
+    fn a_new_storage_node_takes_over_the_address_of_a_lost_one() {
+        as_root!();
+        let (me, mut server, _worker) = a_cluster("");
+        let read = |path: &str| fs::read_to_string(me.home().join(path)).expect("settings");
+        let is_bind = |line: &&str| line.contains("bind = ");
+        let old = read("a/storage/settings.toml");
 
-    me.zg("restore b --before 999999")
-        .expect_error(1, &["not in the log"]);
-    me.says(&format!("restore b --before {poison}"));
-    let _second = me.start("b", "server run --dir b");
-    let _others = [
-        me.start("a", "server run --dir a"),
-        me.start("c", "server run --dir c"),
-    ];
-    ["a", "c"]
-        .iter()
-        .for_each(|old| me.expect_logged(old, "master was removed from the cluster"));
-    assert!(runs_a_job(&me) > 1_000_000);
-    expect_job_1(&me);
-    assert_eq!(me.says(&format!("job logs {kept}")), "new\n");
-    me.zg(&format!("job info {dropped}"))
-        .expect_error(3, &["no job"]);
+        me.says("invite storage");
+        let mut new = me.start(
+            "s",
+            "storage --join storage.invitation --dir s --name s --address 127.0.0.1",
+        );
+        me.expect_up(5);
+        new.stop();
+        server.stop();
 
-    fs::remove_dir_all(me.home().join(".config")).expect("removed");
-    me.zg("key recover --dir w")
-        .expect_error(2, &["has no master"]);
-    me.says("key recover --dir b");
-    me.says("invite master");
-    let _master = me.start("m", "join master.invitation --dir m --name m");
-    me.expect_up(9);
+        fs::remove_dir_all(me.home().join("a/storage")).expect("removed");
+        let new = read("s/settings.toml");
+        let lines: Vec<&str> = old
+            .lines()
+            .filter(is_bind)
+            .chain(new.lines().filter(|line| !is_bind(line)))
+            .collect();
+        fs::write(me.home().join("s/settings.toml"), lines.join("\n")).expect("written");
+
+        let _processes = [
+            me.start("s", "storage s/settings.toml"),
+            me.start("a", "server run --dir a"),
+        ];
+        me.says("node forget --force a-storage");
+        runs_a_job(&me);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn one_survivor_of_three_goes_on_and_an_operator_gets_a_new_key() {
+        as_root!();
+        let (me, mut first, _worker) = a_cluster("");
+        me.says("invite server --uses 2");
+        let mut second = me.start("b", "join server.invitation --dir b --name b");
+        me.expect_up(7);
+        let mut third = me.start("c", "join server.invitation --dir c --name c");
+        me.expect_up(10);
+
+        // This master has joined late, and still has the whole journal.
+        first.stop();
+        me.says("ledger audit");
+        let kept = runs_a_job(&me);
+        let poison = me.json("status")["status"]["commit_index"]
+            .as_u64()
+            .expect("an index")
+            + 1;
+        let dropped = runs_a_job(&me);
+        third.stop();
+        second.stop();
+
+        me.zg("restore b --before 999999")
+            .expect_error(1, &["not in the log"]);
+        me.says(&format!("restore b --before {poison}"));
+        let _second = me.start("b", "server run --dir b");
+        let _others = [
+            me.start("a", "server run --dir a"),
+            me.start("c", "server run --dir c"),
+        ];
+        ["a", "c"]
+            .iter()
+            .for_each(|old| me.expect_logged(old, "master was removed from the cluster"));
+        assert!(runs_a_job(&me) > 1_000_000);
+        expect_job_1(&me);
+        assert_eq!(me.says(&format!("job logs {kept}")), "new\n");
+        me.zg(&format!("job info {dropped}"))
+            .expect_error(3, &["no job"]);
+
+        fs::remove_dir_all(me.home().join(".config")).expect("removed");
+        me.zg("key recover --dir w")
+            .expect_error(2, &["has no master"]);
+        me.says("key recover --dir b");
+        me.says("invite master");
+        let _master = me.start("m", "join master.invitation --dir m --name m");
+        me.expect_up(9);
+    }
 }

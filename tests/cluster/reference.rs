@@ -6,7 +6,7 @@ mod page;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use crate::support::{Dev, Http, address_of, fetch};
+use crate::support::{Dev, Http, address_of, fetch, until};
 use page::hold_equal;
 
 #[test]
@@ -20,10 +20,10 @@ fn metrics() {
     ];
     let served = |node: &str| {
         // The metrics of the role itself are missing while its loop is slow to answer.
-        let text = crate::support::until(|| {
+        let text = until("the role reports its metrics", || {
             Some(fetch(&address_of(&dev, node))).filter(|text| text.contains("numbers_age"))
         });
-        families(&text.expect("it answers"))
+        families(&text)
     };
     let mut groups: Vec<(&str, BTreeMap<String, String>)> =
         roles.map(|(role, node)| (role, served(node))).into();

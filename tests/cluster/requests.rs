@@ -5,7 +5,9 @@ use serde_json::{Value, json};
 use crate::support::{Dev, Http};
 
 #[test]
+#[ignore = "ci"]
 fn a_printed_request_gives_the_same_job_by_zg_and_by_rest() {
+    rootless!();
     let dev = Dev::with_gateway(1);
     let http = Http::of(&dev);
     for name in ["a.txt", "b.txt"] {
@@ -67,6 +69,7 @@ fn a_printed_request_gives_the_same_job_by_zg_and_by_rest() {
 
 #[test]
 fn rest_submits_a_graph_once() {
+    rootless!();
     let dev = Dev::with_gateway(1);
     let http = Http::of(&dev);
     let graph = json!({ "name": "pair", "idempotency_key": "pair", "env": { "WORD": "hi" }, "job": [
@@ -93,6 +96,7 @@ fn rest_submits_a_graph_once() {
 
 #[test]
 fn a_name_selects_a_job_in_every_verb() {
+    rootless!();
     let dev = Dev::start(1);
     let run = |line: &str| dev.zg(&line.split(' ').collect::<Vec<_>>());
     dev.zg(&[
@@ -150,7 +154,9 @@ fn a_name_selects_a_job_in_every_verb() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn accounts_have_ordinary_user_names() {
+    rootless!();
     let dev = Dev::with_gateway(1);
     for name in ["user7", "john_doe", "maximilian.mueller"] {
         let http = Http::of_new_user(&dev, name);
@@ -172,7 +178,9 @@ fn accounts_have_ordinary_user_names() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn every_option_of_a_graph_names_its_own_jobs_first() {
+    rootless!();
     let dev = Dev::start(1);
     let run = |text: &str| {
         dev.write("own.toml", text);
@@ -207,7 +215,9 @@ fn every_option_of_a_graph_names_its_own_jobs_first() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn the_stronger_of_two_spellings_of_an_option_counts() {
+    rootless!();
     let dev = Dev::start(1);
     dev.write(
         "show.sh",
@@ -232,7 +242,9 @@ fn the_stronger_of_two_spellings_of_an_option_counts() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn braces_mean_the_same_in_inputs_outputs_and_results() {
+    rootless!();
     let dev = Dev::start(1);
     let pattern = "{.h,e/a,[b]}.csv";
     std::fs::create_dir(dev.folder().join("e")).expect("made");

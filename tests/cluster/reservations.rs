@@ -2,12 +2,11 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 
 use serde_json::{Value, json};
 
 use crate::support::{
-    Dev, an_image, balance, check_all_lists, path_with_zg, run, shell, typed, until, worker_of,
+    Dev, an_image, balance, check_all_lists, command, run, shell, typed, wait_until, worker_of,
 };
 
 /// Appends a line to a file on the volume with a secret at every start of the container, then
@@ -30,8 +29,14 @@ fn next_action(dev: &Dev) -> Value {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_reservation() {
+    as_root!(
+        LoopDevices,
+        Program("mkfs.ext4"),
+        Program("crun"),
+        Program("/bin/busybox")
+    );
     let dev = Dev::with_gateway(1);
     let login = "zg user add carol; export ZG_CLUSTER=../carol; zg --cluster ../carol login carol.invitation";
     typed(
@@ -92,14 +97,12 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     dev.zg(&["job", "cancel", &format!("{busy}.1")])
         .expect_success();
 
-    let starts =
-        |count: usize| until(|| (page("/starts")? == "start\n".repeat(count)).then_some(()));
-    assert!(
-        starts(1).is_some(),
-        "{}\n{}",
-        dev.json(&["ledger", "reservation", "info", "1"]),
-        dev.logs()
-    );
+    let expect_starts = |count: usize| {
+        dev.wait_until("the container serves its page", || {
+            page("/starts") == Some("start\n".repeat(count))
+        });
+    };
+    expect_starts(1);
     assert_eq!(dev.node("loadbalancer1")["pid"], balancer);
     dev.zg(&["job", "cancel", &busy]).expect_success();
 
@@ -111,7 +114,7 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
         .to_string();
     let large = dev.submit(&["--cpus", &cpus, "--", "true"]);
     dev.restart(&["worker1"]);
-    assert!(starts(2).is_some());
+    expect_starts(2);
     assert_eq!(dev.job(&large)["state"], "waiting");
     dev.wait_until("its node reports it", || {
         dev.json(&["ledger", "reservation", "info", "1"])["reservation"]["results"][0]["message"]
@@ -144,8 +147,9 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_service_on_the_worker_of_another_account_has_an_address_and_says_why_it_fails() {
+    as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = Dev::start(1);
     shell(&dev, "add bob; add eve").expect_success();
     let worker = worker_of(&dev, "bob");
@@ -182,57 +186,63 @@ fn a_service_on_the_worker_of_another_account_has_an_address_and_says_why_it_fai
     assert!(balance(&dev, "eve").starts_with("9.9") && balance(&dev, "bob").starts_with("10.0"));
 }
 
-#[test]
-#[ignore = "needs root"]
-fn a_service_that_is_removed_before_its_seller_has_signed_costs_nothing() {
-    let dev = Dev::start(1);
-    let offer = "zg node offer worker1 --price '3.6 ZIG/cpu-hour' --sign-orders";
-    shell(&dev, &format!("add eve; {offer}")).expect_success();
-    an_image(dev.folder(), "page", "{}", &[]);
+mod soak {
+    use super::*;
 
-    std::thread::scope(|scope| {
-        let run = "by eve service run --image ../page.tar --for 1h -- sleep 1000";
-        let waiting = scope.spawn(|| shell(&dev, run));
-        dev.wait_until("the order waits for its seller", || {
-            let listed = shell(&dev, "by eve service list").text();
-            listed.contains("unsigned")
+    #[test]
+    #[ignore = "soak"]
+    fn a_service_that_is_removed_before_its_seller_has_signed_costs_nothing() {
+        as_root!(Program("crun"), Program("/bin/busybox"));
+        let dev = Dev::start(1);
+        let offer = "zg node offer worker1 --price '3.6 ZIG/cpu-hour' --sign-orders";
+        shell(&dev, &format!("add eve; {offer}")).expect_success();
+        an_image(dev.folder(), "page", "{}", &[]);
+
+        std::thread::scope(|scope| {
+            let run = "by eve service run --image ../page.tar --for 1h -- sleep 1000";
+            let waiting = scope.spawn(|| shell(&dev, run));
+            dev.wait_until("the order waits for its seller", || {
+                let listed = shell(&dev, "by eve service list").text();
+                listed.contains("unsigned")
+            });
+
+            shell(&dev, "by eve service remove 1").expect_success();
+            let ended = waiting.join().expect("it ends");
+            ended.expect_error(1, &["zg service remove 1", "did not start"]);
         });
 
-        shell(&dev, "by eve service remove 1").expect_success();
-        let ended = waiting.join().expect("it ends");
-        ended.expect_error(1, &["zg service remove 1", "did not start"]);
-    });
-
-    shell(&dev, "zg ledger reservation sign-farmer 1").expect_error(1, &["INVALID"]);
-    assert_eq!(balance(&dev, "eve"), "10.0000 ZIG");
-}
-
-/// Runs `examples/research-grid`, which itself checks the results of its jobs and that no money is
-/// lost.
-#[test]
-#[ignore = "needs root"]
-fn the_research_grid_example_passes_its_checks() {
-    let dev = Dev::start_with(1, &["--phase", "3"]);
-    assert!(until(|| (dev.zg(&["ledger", "show"]).code == Some(0)).then_some(())).is_some());
-
-    let script = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../examples/research-grid/run.sh"
-    );
-    let output = run(Command::new(script)
-        .env("PATH", path_with_zg())
-        .env("ZG_CLUSTER", &dev.cluster))
-    .expect_success()
-    .text();
-
-    for words in [
-        "78498 primes",
-        "70435 primes",
-        "says: 148933 primes",
-        "the page is gone",
-        "All sums are right",
-    ] {
-        assert!(output.contains(words), "{words}: {output}");
+        shell(&dev, "zg ledger reservation sign-farmer 1").expect_error(1, &["INVALID"]);
+        assert_eq!(balance(&dev, "eve"), "10.0000 ZIG");
     }
-    check_all_lists(&dev);
+
+    /// Runs `examples/research-grid`, which itself checks the results of its jobs and that no money is
+    /// lost.
+    #[test]
+    #[ignore = "soak"]
+    fn the_research_grid_example_passes_its_checks() {
+        as_root!(Program("crun"), Program("/bin/busybox"), Program("curl"));
+        let dev = Dev::start_with(1, &["--phase", "3"]);
+        wait_until("the ledger exists", || {
+            dev.zg(&["ledger", "show"]).code == Some(0)
+        });
+
+        let script = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../examples/research-grid/run.sh"
+        );
+        let output = run(command(script).env("ZG_CLUSTER", &dev.cluster))
+            .expect_success()
+            .text();
+
+        for words in [
+            "78498 primes",
+            "70435 primes",
+            "says: 148933 primes",
+            "the page is gone",
+            "All sums are right",
+        ] {
+            assert!(output.contains(words), "{words}: {output}");
+        }
+        check_all_lists(&dev);
+    }
 }

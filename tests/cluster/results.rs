@@ -8,7 +8,9 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use crate::support::{Dev, run};
 
 #[test]
+#[ignore = "ci"]
 fn a_program_made_by_a_job_runs_in_the_next() {
+    as_root!();
     let dev = Dev::start(1);
     dev.write(
         "make.sh",
@@ -29,6 +31,7 @@ fn a_program_made_by_a_job_runs_in_the_next() {
 
 #[test]
 fn the_results_of_an_array_are_a_directory() {
+    rootless!();
     let dev = Dev::start(1);
     let script =
         "echo part $ZG_CHUNK > part.txt; mkdir empty; touch done.flag; ln -s part.txt link";
@@ -95,6 +98,7 @@ fn the_results_of_an_array_are_a_directory() {
 
 #[test]
 fn results_are_inputs_without_being_copied() {
+    rootless!();
     let dev = Dev::start(1);
     let script = "echo part $ZG_CHUNK > part.txt; head -c 100000 /dev/urandom > noise";
     dev.zg(&["run", "--array", "1-30", "--", "sh", "-c", script])
@@ -174,7 +178,9 @@ fn results_are_inputs_without_being_copied() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn names_modes_times_and_holes_are_kept() {
+    as_root!();
     let dev = Dev::start(1);
     let script = "printf x > \"$(printf '\\377 1')\"; chmod 640 *; touch -d '2001-02-03 04:05:06.123456789Z' *
         mkdir -m 750 private; truncate -s 1G sparse; printf end >> sparse";
@@ -211,7 +217,9 @@ fn names_modes_times_and_holes_are_kept() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn an_empty_or_sparse_file_of_a_job_that_has_not_ended_is_an_input() {
+    as_root!();
     let dev = Dev::start(1);
     let maker = dev.submit(&["--hold", "--shell", "touch empty; truncate -s 3M sparse"]);
     let [empty, sparse] = ["empty", "sparse"].map(|name| format!("job:{maker}/{name}"));
@@ -230,6 +238,7 @@ fn an_empty_or_sparse_file_of_a_job_that_has_not_ended_is_an_input() {
 
 #[test]
 fn everything_that_a_canceled_chunk_wrote_can_be_read() {
+    rootless!();
     let dev = Dev::start(1);
     dev.zg(&[
         "submit",
@@ -258,7 +267,9 @@ fn everything_that_a_canceled_chunk_wrote_can_be_read() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn other_files_can_be_read_if_a_declared_output_is_missing() {
+    as_root!();
     let dev = Dev::start(1);
     let made = [
         "run",
@@ -314,7 +325,9 @@ fn other_files_can_be_read_if_a_declared_output_is_missing() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn files_of_the_working_and_output_directories_are_kept() {
+    as_root!();
     let dev = Dev::start(1);
     let script = "mkdir res $ZG_OUTPUT_DIR/res; echo table > res/t; echo log > $ZG_OUTPUT_DIR/res/log; echo 2 > same
         echo 2 > $ZG_OUTPUT_DIR/same; mkdir D; echo d > D/f; ln -s $PWD/D $ZG_OUTPUT_DIR/link; echo e > $(printf 'M\\374')";
@@ -343,7 +356,9 @@ fn files_of_the_working_and_output_directories_are_kept() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn links_are_followed_inside_the_results() {
+    as_root!();
     let dev = Dev::start(1);
     let script = "echo $ZG_CHUNK > part; ln -s part latest; mkdir d; mv part d; ln -sf d/part latest; ln -s d dir";
     dev.zg(&[
@@ -379,7 +394,9 @@ fn links_are_followed_inside_the_results() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_chunk_can_read_the_same_numbered_chunk_of_another_job() {
+    as_root!();
     let dev = Dev::start(1);
     dev.zg(&[
         "run",
@@ -411,7 +428,9 @@ fn a_chunk_can_read_the_same_numbered_chunk_of_another_job() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn results_with_holes_are_inputs_too() {
+    as_root!();
     let dev = Dev::start(1);
     let script = "printf end | dd of=db bs=1M seek=3 2>/dev/null; echo x > log";
     dev.zg(&["run", "--", "sh", "-c", script]).expect_success();
@@ -428,7 +447,9 @@ fn results_with_holes_are_inputs_too() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_result_that_cannot_be_copied_is_not_an_ignored_failure() {
+    as_root!();
     let dev = Dev::start(1);
     fs::create_dir_all(dev.folder().join("taken/a/b")).expect("created");
     let ran = dev.zg(&[
@@ -445,7 +466,9 @@ fn a_result_that_cannot_be_copied_is_not_an_ignored_failure() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_job_without_files_is_not_an_error() {
+    as_root!();
     let dev = Dev::start(1);
     assert!(
         dev.zg(&["run", "--get", "none", "--", "true"])
@@ -472,7 +495,9 @@ fn a_job_without_files_is_not_an_error() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_path_that_is_too_long_hides_no_other_file() {
+    as_root!(Program("/usr/bin/python3"));
     let dev = Dev::start(1);
     let script = "import os; open('p', 'w').write('precious')
 for i in range(45): name = '%0100d' % i; os.mkdir(name); os.chdir(name)";
@@ -485,7 +510,9 @@ for i in range(45): name = '%0100d' % i; os.mkdir(name); os.chdir(name)";
 }
 
 #[test]
+#[ignore = "ci"]
 fn the_next_attempt_finds_the_files_of_the_previous_one() {
+    as_root!();
     let dev = Dev::start(1);
 
     // Each attempt is stopped after a second, and saves its state. Only attempt 2 saves no state.
@@ -519,7 +546,9 @@ fn the_next_attempt_finds_the_files_of_the_previous_one() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn an_output_that_is_a_link_resolves_to_its_target() {
+    as_root!();
     let dev = Dev::start(1);
     dev.zg(&[
         "run",
@@ -551,6 +580,7 @@ fn an_output_that_is_a_link_resolves_to_its_target() {
 
 #[test]
 fn the_outputs_of_a_running_program_are_saved() {
+    rootless!();
     let dev = Dev::start(1);
     let script = "echo started; cd $ZG_OUTPUT_DIR; echo 1 > state; sleep 2; echo 2 > state; ln -s state last; sleep 1000";
     dev.submit(&["--save-every", "500ms", "--", "sh", "-c", script]);
@@ -565,7 +595,9 @@ fn the_outputs_of_a_running_program_are_saved() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn files_of_a_run_on_a_killed_worker_can_be_read() {
+    as_root!();
     let dev = Dev::start(1);
     let script = "test $ZG_ATTEMPT = 2 && exit; echo data > result; echo out > $ZG_OUTPUT_DIR/out; echo log; sleep 1000";
     let job = dev.submit(&["--", "sh", "-c", script]);
@@ -613,6 +645,7 @@ fn files_of_a_run_on_a_killed_worker_can_be_read() {
 
 #[test]
 fn a_failed_chunk_keeps_only_the_requested_outputs() {
+    rootless!();
     let dev = Dev::start(1);
     for (keep, files, log) in [
         ("all", "x\n", "log\n"),
@@ -636,49 +669,8 @@ fn a_failed_chunk_keeps_only_the_requested_outputs() {
 }
 
 #[test]
-fn results_of_a_large_array_are_listed_on_first_access() {
-    let dev = Dev::start(1);
-    let make = "test $ZG_CHUNK = 7 || { mkdir d; echo $ZG_CHUNK > d/part; }
-        test $ZG_CHUNK != 9 || printf end | dd of=sparse bs=1M seek=3 2>/dev/null";
-    let parts = dev.submit(&["--array", "1-1100", "--", "sh", "-c", make]);
-    dev.expect_finished(&parts);
-
-    let input = format!("job:{parts}:parts");
-    let script = "ls parts | wc -l; cat parts/0600/d/part; ls parts/0007; cat parts/*/d/part | sort -n | tail -1; \
-                  tail -c 3 parts/0009/sparse; wc -c < parts/0009/sparse
-                  echo more >> parts/0003/d/part; wc -l < parts/0003/d/part";
-    for sandbox in ["--host-tmp", "--no-sandbox"] {
-        let script = if sandbox == "--host-tmp" {
-            script
-        } else {
-            script.lines().next().expect("a line")
-        };
-        let ran = dev
-            .zg(&["run", sandbox, "--input", &input, "--", "sh", "-c", script])
-            .expect_success();
-        let lines: Vec<&str> = ran
-            .stdout
-            .split(|byte| *byte == b'\n')
-            .map(|line| std::str::from_utf8(line).unwrap_or("?"))
-            .collect();
-        assert_eq!(
-            lines[..4],
-            ["1100", "600", "1100", "end3145731"],
-            "{}",
-            ran.stderr
-        );
-        assert!(sandbox != "--host-tmp" || lines[4] == "2");
-    }
-
-    let user = dev.submit(&["--input", &input, "--", "sleep", "1000"]);
-    dev.zg(&["job", "forget", &parts])
-        .expect_error(2, &[&format!("job {user} uses the results of job {parts}")]);
-    dev.zg(&["job", "cancel", &user]).expect_success();
-    dev.zg(&["job", "forget", &parts]).expect_success();
-}
-
-#[test]
 fn a_shell_sees_the_files_of_a_chunk() {
+    rootless!(UserNamespaces);
     let dev = Dev::start(1);
     let script = "echo data > state; export X=1; test $ZG_CHUNK = 1 && exit 3; sleep 1000";
     let job = dev.submit(&["--no-input", "--array", "1-2", "--shell", script]);
@@ -723,7 +715,9 @@ fn a_shell_sees_the_files_of_a_chunk() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_damaged_result_does_not_hide_its_neighbours() {
+    as_root!();
     let dev = Dev::start(1);
     dev.zg(&[
         "run",
@@ -787,4 +781,52 @@ fn a_damaged_result_does_not_hide_its_neighbours() {
     assert_eq!(cat("/2/part").expect_success().text(), "result 2\n");
     assert_eq!(cat(".1-2").expect_success().text(), "result 1\nresult 2\n");
     cat("").expect_error(1, &["3/part"]);
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn results_of_a_large_array_are_listed_on_first_access() {
+        as_root!();
+        let dev = Dev::start(1);
+        let make = "test $ZG_CHUNK = 7 || { mkdir d; echo $ZG_CHUNK > d/part; }
+        test $ZG_CHUNK != 9 || printf end | dd of=sparse bs=1M seek=3 2>/dev/null";
+        let parts = dev.submit(&["--array", "1-1100", "--", "sh", "-c", make]);
+        dev.expect_finished(&parts);
+
+        let input = format!("job:{parts}:parts");
+        let script = "ls parts | wc -l; cat parts/0600/d/part; ls parts/0007; cat parts/*/d/part | sort -n | tail -1; \
+                  tail -c 3 parts/0009/sparse; wc -c < parts/0009/sparse
+                  echo more >> parts/0003/d/part; wc -l < parts/0003/d/part";
+        for sandbox in ["--host-tmp", "--no-sandbox"] {
+            let script = if sandbox == "--host-tmp" {
+                script
+            } else {
+                script.lines().next().expect("a line")
+            };
+            let ran = dev
+                .zg(&["run", sandbox, "--input", &input, "--", "sh", "-c", script])
+                .expect_success();
+            let lines: Vec<&str> = ran
+                .stdout
+                .split(|byte| *byte == b'\n')
+                .map(|line| std::str::from_utf8(line).unwrap_or("?"))
+                .collect();
+            assert_eq!(
+                lines[..4],
+                ["1100", "600", "1100", "end3145731"],
+                "{}",
+                ran.stderr
+            );
+            assert!(sandbox != "--host-tmp" || lines[4] == "2");
+        }
+
+        let user = dev.submit(&["--input", &input, "--", "sleep", "1000"]);
+        dev.zg(&["job", "forget", &parts])
+            .expect_error(2, &[&format!("job {user} uses the results of job {parts}")]);
+        dev.zg(&["job", "cancel", &user]).expect_success();
+        dev.zg(&["job", "forget", &parts]).expect_success();
+    }
 }

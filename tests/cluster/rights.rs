@@ -196,42 +196,46 @@ fn check_door(door: Door) {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_resubmitted_job_keeps_its_owner() {
+    as_root!();
     check_door(Door::Resubmit);
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn resubmitted_chunks_keep_their_owner() {
+    as_root!();
     check_door(Door::ResubmitFailed);
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn resubmitted_dependents_keep_their_owner() {
+    as_root!();
     check_door(Door::ResubmitWithDependents);
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_job_that_the_page_reruns_keeps_its_owner() {
+    as_root!();
     check_door(Door::Rest);
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_copy_of_a_job_belongs_to_whoever_submits_it() {
+    as_root!();
     check_door(Door::JobFile);
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn an_operators_rerun_has_the_limits_and_the_cache_of_the_owner() {
+    as_root!();
     let dev = with_people();
-    // A file that a variable names counts. Those of cargo name `zg`, to which other tests make links.
-    let line = "unset ${!NEXTEST_@} ${!CARGO_@}; \
-                zg --quiet submit --cache --param n=1-2 --shell 'test {n} = 1'";
+    let line = "zg --quiet submit --cache --param n=1-2 --shell 'test {n} = 1'";
     let job = word(by(&dev, "mal", line));
     dev.wait(&job);
 
@@ -245,8 +249,9 @@ fn an_operators_rerun_has_the_limits_and_the_cache_of_the_owner() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn host_options_give_each_account_its_stated_user_or_are_refused() {
+    as_root!();
     let dev = with_people();
     let user_with = |name: &str, option: &str| by(&dev, name, &format!("zg run {option} -- id -u"));
 
@@ -293,8 +298,9 @@ fn user_of(dev: &Dev, job: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_job_of_root_waits_for_a_worker_that_allows_root() {
+    as_root!();
     let dev = Dev::start(1);
     dev.configure(&["worker1"], |it| it.replace("allow_root = true", ""));
 
@@ -312,8 +318,9 @@ fn a_job_of_root_waits_for_a_worker_that_allows_root() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_worker_gives_no_account_the_id_of_one_of_its_users() {
+    as_root!();
     let dev = Dev::start(1);
     dev.configure(&["worker1"], |it| format!("user_id_first = 65534\n{it}"));
 
@@ -324,8 +331,9 @@ fn a_worker_gives_no_account_the_id_of_one_of_its_users() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_job_waits_for_a_worker_that_has_its_user() {
+    as_root!();
     let dev = Dev::start(1);
     let misfits = [
         ("no-such-user:4321", "", "has no user no-such-user"),
@@ -341,8 +349,9 @@ fn a_job_waits_for_a_worker_that_has_its_user() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn an_array_runs_on_the_workers_that_can_take_its_user() {
+    as_root!();
     let dev = Dev::start(2);
     dev.configure(&["worker1"], |it| it.replace("allow_root = true", ""));
 
@@ -356,8 +365,9 @@ fn an_array_runs_on_the_workers_that_can_take_its_user() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_root_worker_without_a_sandbox_serves_only_the_account_that_invited_it() {
+    as_root!();
     let dev = Dev::start(1);
     add_account(&dev, "ann");
     dev.configure(&["worker1"], |it| {
@@ -379,7 +389,9 @@ fn a_root_worker_without_a_sandbox_serves_only_the_account_that_invited_it() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn the_rights_of_an_operator_are_granted_and_withdrawn() {
+    as_root!();
     let dev = Dev::start(1);
     add_account(&dev, "olga");
     let job = dev.submit(&["--hold", "--", "true"]);

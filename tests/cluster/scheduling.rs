@@ -9,7 +9,9 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::support::{Dev, PATH, Process, an_image, reserve_zeromq, role_command, run, until};
+use crate::support::{
+    Dev, PATH, Process, an_image, command, reserve_zeromq, role_command, run, until,
+};
 
 /// The UUID and the minor number of each GPU, in the order of their indexes. The three orders
 /// differ.
@@ -42,8 +44,9 @@ fn until_running(dev: &Dev, job: &str, count: u64) {
 
 fn until_explained(dev: &Dev, job: &str, part: &str) -> String {
     let explain = || dev.zg(&["job", "explain", job]).text();
-    until(|| Some(explain()).filter(|text| text.contains(part)))
-        .unwrap_or_else(|| panic!("{}", explain()))
+    until(&format!("explain prints '{part}'"), || {
+        Some(explain()).filter(|text| text.contains(part))
+    })
 }
 
 fn cancel_all(dev: &Dev) {
@@ -111,7 +114,9 @@ fn add_worker(
 }
 
 #[test]
+#[ignore = "ci"]
 fn jobs_choose_workers_by_label_name_and_pool() {
+    as_root!();
     let dev = Dev::start(2);
     dev.configure(&["worker1"], |settings| {
         format!("labels = {{ site = 'north' }}\nresources = {{ fpga = 1 }}\n{settings}")
@@ -159,7 +164,7 @@ fn jobs_choose_workers_by_label_name_and_pool() {
     dev.expect_finished(&waiting);
     worker.stop();
 
-    let mut sbatch = Command::new(dev.folder().join("bin/sbatch"));
+    let mut sbatch = command(dev.folder().join("bin/sbatch"));
     let options =
         "--parsable -C north -N 1 -w worker[1-2] --gres fpga --exclusive -o /dev/null --wrap true";
     let job = run(sbatch
@@ -174,6 +179,7 @@ fn jobs_choose_workers_by_label_name_and_pool() {
 
 #[test]
 fn a_pool_of_the_cluster_is_shared_by_all_workers() {
+    rootless!();
     let dev = Dev::start_with(2, &["--user", "ann", "--no-gateway"]);
     dev.zg_as("ann", &words("cluster pool matlab=30"))
         .expect_error(1, &["ask an operator"]);
@@ -191,50 +197,8 @@ fn a_pool_of_the_cluster_is_shared_by_all_workers() {
 }
 
 #[test]
-#[ignore = "needs root"]
-fn lists_and_explain_tell_which_chunks_run_and_what_they_use() {
-    let dev = Dev::start(2);
-    let busy = dev.submit(&[
-        "--cpus",
-        "2",
-        "--time-limit",
-        "1h",
-        "--",
-        "sh",
-        "-c",
-        "while :; do :; done",
-    ]);
-    until_running(&dev, &busy, 1);
-    let narrow = dev.submit(&words("--array 1-1 --time-limit 10m -- sleep 1000"));
-    until_running(&dev, &narrow, 1);
-
-    let wide = dev.submit(&words("--array 1-3 --cpus 2 -- sleep 1000"));
-    let later = dev.submit(&words("-- sleep 1000"));
-    let text = until_explained(&dev, &wide, "worker kept for it while it is ahead: worker");
-    assert!(
-        ["lack free CPUs", "place in line: first", "room: in 10 min"]
-            .iter()
-            .all(|part| text.contains(part)),
-        "{text}"
-    );
-    until_explained(&dev, &later, "is kept for an earlier job");
-    assert_eq!(
-        [&wide, &later].map(|job| dev.job(job)["state"].clone()),
-        ["waiting", "waiting"]
-    );
-
-    dev.zg(&words("run --time-limit 1m -- true"))
-        .expect_success();
-
-    dev.wait_until("its use is measured", || {
-        dev.chunks(&busy)[0]["load"]["cpus"].as_f64() > Some(0.05)
-    });
-    assert!(dev.zg(&["chunk", "list", &busy]).text().contains("/2 "));
-    cancel_all(&dev);
-}
-
-#[test]
 fn an_account_is_held_to_its_limits() {
+    rootless!();
     let dev = Dev::start_with(2, &["--user", "ann", "--user", "mal", "--no-gateway"]);
     let ann = |line: &str| dev.zg_as("ann", &words(line));
     ann("user limit ann --cpus 100").expect_error(1, &["ask an operator"]);
@@ -331,8 +295,9 @@ fn make_gpus(dev: &Dev) -> tempfile::TempDir {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_chunk_gets_only_its_own_gpus() {
+    as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = Dev::start_with(1, &["--user", "ann", "--user", "mal", "--no-gateway"]);
     let devices = make_gpus(&dev);
     let dir = devices.path().display();
@@ -403,24 +368,9 @@ fn a_chunk_gets_only_its_own_gpus() {
 }
 
 #[test]
-#[ignore = "needs root"]
-fn a_program_cannot_take_more_cpus_by_its_affinity() {
-    let dev = Dev::start(1);
-    let spin = "taskset -c 0-63 timeout 2 sh -c 'while :; do :; done'";
-    let job = dev.submit(&["--", "sh", "-c", &format!("{spin} & {spin}; wait")]);
-    dev.expect_finished(&job);
-    let chunk = &dev.chunks(&job)[0];
-    assert!(
-        chunk["cpu_us"]
-            .as_u64()
-            .is_some_and(|used| used < 2_600_000),
-        "{chunk}"
-    );
-}
-
-#[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_chunk_without_a_limit_cannot_take_reserved_memory() {
+    as_root!(Cgroups, Program("/usr/bin/python3"));
     let dev = Dev::start_with(1, &["--user", "ann", "--user", "mal", "--no-gateway"]);
     let settings = format!("memory = {}\ndefault_memory = {}", 400 << 20, 50 << 20);
     let mut worker = add_worker(&dev, "small", &settings, &[], &[]);
@@ -471,54 +421,123 @@ fn a_chunk_without_a_limit_cannot_take_reserved_memory() {
     worker.stop();
 }
 
-#[test]
-fn a_chunk_fails_after_the_third_end_of_a_worker() {
-    let dev = Dev::start(1);
-    let job = dev.submit(&words("--node brief --wait-for-workers -- sleep 1000"));
-    let too_long = dev.submit(&words(
-        "--node brief --wait-for-workers --time-limit 1m -- true",
-    ));
-    while dev.job(&job)["state"] != "failed" {
-        let _worker = add_worker(&dev, "brief", "", &["--until", "4s"], &[]);
-        dev.wait_until("it has left", || {
-            dev.nodes().iter().all(|node| node["name"] != "brief")
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn lists_and_explain_tell_which_chunks_run_and_what_they_use() {
+        as_root!();
+        let dev = Dev::start(2);
+        let busy = dev.submit(&[
+            "--cpus",
+            "2",
+            "--time-limit",
+            "1h",
+            "--",
+            "sh",
+            "-c",
+            "while :; do :; done",
+        ]);
+        until_running(&dev, &busy, 1);
+        let narrow = dev.submit(&words("--array 1-1 --time-limit 10m -- sleep 1000"));
+        until_running(&dev, &narrow, 1);
+
+        let wide = dev.submit(&words("--array 1-3 --cpus 2 -- sleep 1000"));
+        let later = dev.submit(&words("-- sleep 1000"));
+        let text = until_explained(&dev, &wide, "worker kept for it while it is ahead: worker");
+        assert!(
+            ["lack free CPUs", "place in line: first", "room: in 10 min"]
+                .iter()
+                .all(|part| text.contains(part)),
+            "{text}"
+        );
+        until_explained(&dev, &later, "is kept for an earlier job");
+        assert_eq!(
+            [&wide, &later].map(|job| dev.job(job)["state"].clone()),
+            ["waiting", "waiting"]
+        );
+
+        dev.zg(&words("run --time-limit 1m -- true"))
+            .expect_success();
+
+        dev.wait_until("its use is measured", || {
+            dev.chunks(&busy)[0]["load"]["cpus"].as_f64() > Some(0.05)
         });
+        assert!(dev.zg(&["chunk", "list", &busy]).text().contains("/2 "));
+        cancel_all(&dev);
     }
-    let chunk = &dev.chunks(&job)[0];
-    assert_eq!(
-        (&chunk["attempt"], &chunk["cause"]),
-        (&json!(3), &json!("worker_ended"))
-    );
-    until_explained(&dev, &job, "longer");
-    assert_eq!(dev.job(&too_long)["state"], "waiting");
-    cancel_all(&dev);
-}
 
-#[test]
-fn a_worker_that_fails_several_jobs_is_suspect() {
-    let dev = Dev::start(2);
-    let script = format!(
-        "[ $ZG_NODE_ID != {} ] && sleep 0.3",
-        dev.node("worker2")["id"].as_str().expect("an id")
-    );
-    let array = ["--array", "1-20", "--", "sh", "-c", &script];
+    #[test]
+    #[ignore = "soak"]
+    fn a_program_cannot_take_more_cpus_by_its_affinity() {
+        as_root!(Cgroups);
+        let dev = Dev::start(1);
+        let spin = "taskset -c 0-63 timeout 2 sh -c 'while :; do :; done'";
+        let job = dev.submit(&["--", "sh", "-c", &format!("{spin} & {spin}; wait")]);
+        dev.expect_finished(&job);
+        let chunk = &dev.chunks(&job)[0];
+        assert!(
+            chunk["cpu_us"]
+                .as_u64()
+                .is_some_and(|used| used < 2_600_000),
+            "{chunk}"
+        );
+    }
 
-    let first = dev.submit(&array);
-    assert!(dev.wait(&first)["chunks"]["finished"].as_u64() >= Some(10));
-    until_explained(&dev, &first, "worker2");
+    #[test]
+    #[ignore = "soak"]
+    fn a_chunk_fails_after_the_third_end_of_a_worker() {
+        as_root!();
+        let dev = Dev::start(1);
+        let job = dev.submit(&words("--node brief --wait-for-workers -- sleep 1000"));
+        let too_long = dev.submit(&words(
+            "--node brief --wait-for-workers --time-limit 1m -- true",
+        ));
+        while dev.job(&job)["state"] != "failed" {
+            let _worker = add_worker(&dev, "brief", "", &["--until", "4s"], &[]);
+            dev.wait_until("it has left", || {
+                dev.nodes().iter().all(|node| node["name"] != "brief")
+            });
+        }
+        let chunk = &dev.chunks(&job)[0];
+        assert_eq!(
+            (&chunk["attempt"], &chunk["cause"]),
+            (&json!(3), &json!("worker_ended"))
+        );
+        until_explained(&dev, &job, "longer");
+        assert_eq!(dev.job(&too_long)["state"], "waiting");
+        cancel_all(&dev);
+    }
 
-    // The next job loses only the chunks that probe the worker.
-    let second = dev.submit(&array);
-    assert!(dev.wait(&second)["chunks"]["finished"].as_u64() >= Some(17));
+    #[test]
+    #[ignore = "soak"]
+    fn a_worker_that_fails_several_jobs_is_suspect() {
+        as_root!();
+        let dev = Dev::start(2);
+        let script = format!(
+            "[ $ZG_NODE_ID != {} ] && sleep 0.3",
+            dev.node("worker2")["id"].as_str().expect("an id")
+        );
+        let array = ["--array", "1-20", "--", "sh", "-c", &script];
 
-    dev.wait_until("it is suspect", || {
-        dev.zg(&["node", "list"]).text().contains("suspect")
-    });
-    assert_eq!(
-        [
-            dev.node("worker1")["is_suspect"].clone(),
-            dev.node("worker2")["is_suspect"].clone()
-        ],
-        [false, true]
-    );
+        let first = dev.submit(&array);
+        assert!(dev.wait(&first)["chunks"]["finished"].as_u64() >= Some(10));
+        until_explained(&dev, &first, "worker2");
+
+        // The next job loses only the chunks that probe the worker.
+        let second = dev.submit(&array);
+        assert!(dev.wait(&second)["chunks"]["finished"].as_u64() >= Some(17));
+
+        dev.wait_until("it is suspect", || {
+            dev.zg(&["node", "list"]).text().contains("suspect")
+        });
+        assert_eq!(
+            [
+                dev.node("worker1")["is_suspect"].clone(),
+                dev.node("worker2")["is_suspect"].clone()
+            ],
+            [false, true]
+        );
+    }
 }

@@ -32,7 +32,9 @@ fn by(dev: &Dev, who: &str, line: &str) -> CommandOutput {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_value_reaches_the_program_and_no_listing_or_disk() {
+    as_root!();
     let dev = with_secret(&["--masters", "3"]);
 
     // Only the reversed value may become a result.
@@ -76,8 +78,9 @@ fn a_value_reaches_the_program_and_no_listing_or_disk() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_value_reaches_a_container_and_no_disk() {
+    as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = with_secret(&["--no-gateway"]);
     let image = an_image(dev.folder(), "plain", r#"{"Env":["PATH=/bin"]}"#, &[]);
     let line = format!(
@@ -101,6 +104,7 @@ fn expect_on_no_disk(dev: &Dev) {
 
 #[test]
 fn a_secret_belongs_to_one_account() {
+    rootless!();
     let dev = with_secret(&["--no-gateway"]);
     by(&dev, "bob", "zg run --secret KEY -- true")
         .expect_error(2, &["bob has no secret KEY", "zg secret set KEY"]);
@@ -129,7 +133,9 @@ fn a_secret_belongs_to_one_account() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_worker_without_a_chunk_gets_no_value() {
+    as_root!();
     let dev = with_secret(&["--no-gateway"]);
     let mut connection = connect(&dev.cluster);
     let number = by(&dev, "ann", "zg -q submit --secret KEY -- sleep 1000")
@@ -157,8 +163,9 @@ fn a_worker_without_a_chunk_gets_no_value() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_worker_of_another_account_gets_a_value_only_if_it_is_named() {
+    as_root!();
     let dev = with_secret(&["--no-gateway"]);
     dev.zg(&["--cluster", "bob", "invite", "worker"])
         .expect_success();
@@ -232,7 +239,9 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn the_datadir_of_a_protocol_is_an_input_of_its_jobs() {
+    as_root!();
     let dev = with_secret(&["--no-gateway"]);
     dev.zg(&["ledger", "account", "issue", "ann", "10.0000 ZIG"])
         .expect_success();

@@ -29,6 +29,7 @@ fn answers(dev: &Dev, job: &str) -> Vec<String> {
 
 #[test]
 fn answers_about_chunks_are_the_same_wherever_their_records_are() {
+    rootless!();
     let dev = Dev::start(2);
     let segments = || {
         dev.list(&["file", "ls", "--all"], "files")

@@ -4,10 +4,12 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::support::{Operator, signal, until};
+use crate::support::{Operator, signal, wait_until};
 
 #[test]
+#[ignore = "ci"]
 fn three_servers_survive_the_first_and_removed_nodes_stay_down() {
+    as_root!();
     let me = Operator::new();
     me.zg("server run --dir a")
         .expect_error(2, &["has no server"]);
@@ -101,17 +103,10 @@ fn three_servers_survive_the_first_and_removed_nodes_stay_down() {
 
     worker.signal(libc::SIGKILL);
     let succeeds = |line: &str| {
-        assert!(
-            until(|| me.zg(line).code.filter(|code| *code == 0)).is_some(),
-            "{line}"
-        )
+        wait_until(&format!("{line} succeeds"), || me.zg(line).code == Some(0));
     };
     succeeds("node remove-master c-master");
-    assert!(
-        until(|| me.log("c").contains("so it is not restarted").then_some(())).is_some(),
-        "{}",
-        me.log("c")
-    );
+    me.expect_logged("c", "so it is not restarted");
 
     third.stop();
     for node in ["w", "c-loadbalancer", "c-storage"] {

@@ -3,9 +3,7 @@
 use std::io::Write;
 use std::process::{Child, Stdio};
 
-use crate::support::{
-    Dev, Folder, PATH, ZG, isolate_network, run, short_folder, until, wait_for, zg,
-};
+use crate::support::{Dev, Folder, command, run, short_folder, until, wait_for, zg};
 
 /// A command in a terminal of its own, which `script` provides.
 struct Terminal {
@@ -15,17 +13,13 @@ struct Terminal {
 
 impl Terminal {
     fn start(cluster: Option<&Dev>, columns: usize, line: &str) -> Self {
-        isolate_network();
         let folder = short_folder();
-        let line = format!("stty cols {columns} rows 40; exec {} {line}", ZG);
-        let mut script = std::process::Command::new("script");
+        let line = format!("stty cols {columns} rows 40; exec zg {line}");
+        let mut script = command("script");
         script
             .args(["--quiet", "--return", "--command", &line, "/dev/null"])
             .current_dir(folder.path())
-            .env_clear();
-        script
-            .envs([("PATH", PATH), ("TERM", "xterm"), ("NO_COLOR", "1")])
-            .env("XDG_RUNTIME_DIR", folder.path());
+            .env("TERM", "xterm");
         script.envs(cluster.map(|dev| ("ZG_CLUSTER", &dev.cluster)));
         let screen = std::fs::File::create(folder.path().join("screen")).expect("a file");
         Self {
@@ -56,8 +50,9 @@ impl Terminal {
 
     /// Waits for a line with this text, and returns it.
     fn expect(&self, text: &str) -> String {
-        let found = until(|| self.lines().into_iter().find(|line| line.contains(text)));
-        found.unwrap_or_else(|| panic!("no line has '{text}': {:#?}", self.lines()))
+        until(&format!("a line has '{text}'"), || {
+            self.lines().into_iter().find(|line| line.contains(text))
+        })
     }
 
     fn press(&mut self, key: u8) {
@@ -72,6 +67,10 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{:#?}", self.lines());
+        }
+
         // Both calls fail only if the process has already ended.
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -79,47 +78,8 @@ impl Drop for Terminal {
 }
 
 #[test]
-fn a_run_shows_a_bar_and_a_summary_at_any_width() {
-    let dev = Dev::start(1);
-    for columns in [40, 200] {
-        let line = "run -j 2 --param n=1-12 --shell 'sleep 0.2; echo > o; [ {n} != 3 ] || { echo bad >&2; exit 4; }'";
-        let mut terminal = Terminal::start(Some(&dev), columns, line);
-        assert_eq!(wait_for(&mut terminal.child).code(), Some(1));
-        for text in [
-            "bad",
-            "chunk 3 (3) failed",
-            "11 of 12 chunks",
-            "longest:",
-            "peak memory:",
-            "next: zg job logs",
-        ] {
-            terminal.expect(text);
-        }
-        let bars: Vec<String> = terminal
-            .lines()
-            .into_iter()
-            .filter(|line| line.contains("#-"))
-            .collect();
-        assert!(
-            bars.iter().any(|bar| bar.contains("/12, 1 failed")),
-            "{bars:#?}"
-        );
-        assert!(
-            bars.iter().all(|bar| bar.chars().count() <= columns),
-            "{bars:#?}"
-        );
-        assert!(
-            columns == 40
-                || bars
-                    .iter()
-                    .any(|bar| bar.contains(" left") && bar.contains("/s")),
-            "{bars:#?}"
-        );
-    }
-}
-
-#[test]
 fn top_is_readable_and_ends_on_a_key() {
+    rootless!(Program("script"));
     let dev = Dev::start(1);
     let job = dev.submit(&["--array", "1-2", "--", "sleep", "1234"]);
     let mut terminal = Terminal::start(Some(&dev), 80, "top");
@@ -135,7 +95,9 @@ fn top_is_readable_and_ends_on_a_key() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_temporary_cluster_asks_before_it_drops_results() {
+    rootless!(Program("script"));
     let mut terminal = Terminal::start(None, 200, "dev --workers 1 --no-gateway");
     let ready = terminal.expect("ready: ZG_CLUSTER=");
     let cluster = ready.split_once('=').expect("it has a path").1.trim();
@@ -146,4 +108,50 @@ fn a_temporary_cluster_asks_before_it_drops_results() {
     run(&mut zg(&["--cluster", cluster, "job", "info", "1"])).expect_success();
     terminal.press(3);
     assert!(wait_for(&mut terminal.child).success());
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_run_shows_a_bar_and_a_summary_at_any_width() {
+        as_root!(Program("script"));
+        let dev = Dev::start(1);
+        for columns in [40, 200] {
+            let line = "run -j 2 --param n=1-12 --shell 'sleep 0.2; echo > o; [ {n} != 3 ] || { echo bad >&2; exit 4; }'";
+            let mut terminal = Terminal::start(Some(&dev), columns, line);
+            assert_eq!(wait_for(&mut terminal.child).code(), Some(1));
+            for text in [
+                "bad",
+                "chunk 3 (3) failed",
+                "11 of 12 chunks",
+                "longest:",
+                "peak memory:",
+                "next: zg job logs",
+            ] {
+                terminal.expect(text);
+            }
+            let bars: Vec<String> = terminal
+                .lines()
+                .into_iter()
+                .filter(|line| line.contains("#-"))
+                .collect();
+            assert!(
+                bars.iter().any(|bar| bar.contains("/12, 1 failed")),
+                "{bars:#?}"
+            );
+            assert!(
+                bars.iter().all(|bar| bar.chars().count() <= columns),
+                "{bars:#?}"
+            );
+            assert!(
+                columns == 40
+                    || bars
+                        .iter()
+                        .any(|bar| bar.contains(" left") && bar.contains("/s")),
+                "{bars:#?}"
+            );
+        }
+    }
 }

@@ -56,53 +56,59 @@ fn inode(path: &Path) -> u64 {
     path.metadata().expect("it is there").ino()
 }
 
-#[test]
-fn a_killed_put_or_get_resumes_where_it_was() {
-    let dev = Dev::start(1);
-    let content: Vec<u8> = (0..LENGTH / 8)
-        .flat_map(|word| (word.wrapping_mul(0x9e37_79b9_7f4a_7c15)).to_le_bytes())
-        .collect();
-    dev.write("huge", &content);
+mod soak {
+    use super::*;
 
-    cut(&dev, &["file", "put", "huge"], |child| {
-        bytes_read(child) > LENGTH + CUT_AFTER
-    });
-    let staging = || files_named(&dev.cluster, ".part");
-    let [part] = &staging()[..] else {
-        panic!("one upload is open: {:?}", staging())
-    };
-    let begun = inode(part);
+    #[test]
+    #[ignore = "soak"]
+    fn a_killed_put_or_get_resumes_where_it_was() {
+        as_root!();
+        let dev = Dev::start(1);
+        let content: Vec<u8> = (0..LENGTH / 8)
+            .flat_map(|word| (word.wrapping_mul(0x9e37_79b9_7f4a_7c15)).to_le_bytes())
+            .collect();
+        dev.write("huge", &content);
 
-    let file = &dev.put("huge");
-    let [stored] = &files_named(&dev.cluster, &format!("{file}.dat"))[..] else {
-        panic!("it has one copy")
-    };
-    assert_eq!(
-        inode(stored),
-        begun,
-        "the upload that was cut off is finished"
-    );
-    assert_eq!(staging(), [] as [PathBuf; 0]);
+        cut(&dev, &["file", "put", "huge"], |child| {
+            bytes_read(child) > LENGTH + CUT_AFTER
+        });
+        let staging = || files_named(&dev.cluster, ".part");
+        let [part] = &staging()[..] else {
+            panic!("one upload is open: {:?}", staging())
+        };
+        let begun = inode(part);
 
-    let part = dev.folder().join(format!("huge2.zg-{}", &file[..8]));
-    let get = ["file", "get", file, "huge2"];
-    cut(&dev, &get, |_| {
-        part.metadata()
-            .is_ok_and(|metadata| metadata.len() > CUT_AFTER)
-    });
-    let begun = inode(&part);
-    let got = dev.folder().join("huge2");
-    assert!(!got.exists(), "the file appears only once it is complete");
-    dev.zg(&get).expect_success();
-    assert!(fs::read(&got).expect("it is there") == content);
-    assert_eq!(
-        inode(&got),
-        begun,
-        "the download that was cut off is finished"
-    );
+        let file = &dev.put("huge");
+        let [stored] = &files_named(&dev.cluster, &format!("{file}.dat"))[..] else {
+            panic!("it has one copy")
+        };
+        assert_eq!(
+            inode(stored),
+            begun,
+            "the upload that was cut off is finished"
+        );
+        assert_eq!(staging(), [] as [PathBuf; 0]);
 
-    // A partial download with wrong content is replaced.
-    fs::write(&part, &content[1..]).expect("written");
-    dev.zg(&get).expect_success();
-    assert!(fs::read(&got).expect("it is there") == content && !part.exists());
+        let part = dev.folder().join(format!("huge2.zg-{}", &file[..8]));
+        let get = ["file", "get", file, "huge2"];
+        cut(&dev, &get, |_| {
+            part.metadata()
+                .is_ok_and(|metadata| metadata.len() > CUT_AFTER)
+        });
+        let begun = inode(&part);
+        let got = dev.folder().join("huge2");
+        assert!(!got.exists(), "the file appears only once it is complete");
+        dev.zg(&get).expect_success();
+        assert!(fs::read(&got).expect("it is there") == content);
+        assert_eq!(
+            inode(&got),
+            begun,
+            "the download that was cut off is finished"
+        );
+
+        // A partial download with wrong content is replaced.
+        fs::write(&part, &content[1..]).expect("written");
+        dev.zg(&get).expect_success();
+        assert!(fs::read(&got).expect("it is there") == content && !part.exists());
+    }
 }

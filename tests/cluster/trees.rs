@@ -65,6 +65,7 @@ fn look(root: &Path) -> Vec<String> {
 
 #[test]
 fn a_stored_directory_is_restored_unchanged_and_jobs_read_it() {
+    rootless!(UserNamespaces);
     let dev = Dev::start(1);
     let source = dev.folder().join("data set");
     make(&source);
@@ -125,46 +126,52 @@ fn a_stored_directory_is_restored_unchanged_and_jobs_read_it() {
     assert_eq!(default.text(), "data set\n");
 }
 
-#[test]
-fn grep_and_python_read_a_directory_of_a_thousand_files() {
-    let dev = Dev::start(1);
+mod soak {
+    use super::*;
 
-    const MODULES: usize = 1000;
-    let tree = dev.folder().join("tree");
-    let mut main = String::from("import sys\nsys.path.insert(0, sys.argv[1])\nsum = 0\n");
-    for number in 0..MODULES {
-        let package = tree.join(format!("p{}", number % 20));
-        if number < 20 {
-            fs::create_dir_all(&package).expect("made");
-            fs::write(package.join("__init__.py"), "").expect("written");
+    #[test]
+    #[ignore = "soak"]
+    fn grep_and_python_read_a_directory_of_a_thousand_files() {
+        as_root!(Program("/usr/bin/python3"));
+        let dev = Dev::start(1);
+
+        const MODULES: usize = 1000;
+        let tree = dev.folder().join("tree");
+        let mut main = String::from("import sys\nsys.path.insert(0, sys.argv[1])\nsum = 0\n");
+        for number in 0..MODULES {
+            let package = tree.join(format!("p{}", number % 20));
+            if number < 20 {
+                fs::create_dir_all(&package).expect("made");
+                fs::write(package.join("__init__.py"), "").expect("written");
+            }
+            fs::write(
+                package.join(format!("m{number}.py")),
+                format!("value = {number}\n"),
+            )
+            .expect("written");
+            writeln!(
+                main,
+                "import p{}.m{number} as m\nsum += m.value",
+                number % 20
+            )
+            .expect("a string");
         }
-        fs::write(
-            package.join(format!("m{number}.py")),
-            format!("value = {number}\n"),
-        )
-        .expect("written");
-        writeln!(
-            main,
-            "import p{}.m{number} as m\nsum += m.value",
-            number % 20
-        )
-        .expect("a string");
-    }
-    fs::write(tree.join("main.py"), main + "print(sum)\n").expect("written");
+        fs::write(tree.join("main.py"), main + "print(sum)\n").expect("written");
 
-    let script =
+        let script =
         "cd \"$ZG_INPUT_DIR/tree\" && grep -rh '^value = .*7$' . | wc -l && find . -type f | wc -l
         /usr/bin/python3 main.py .";
-    let output = dev
-        .zg(&["run", "--input", "tree", "--", "sh", "-c", script])
-        .expect_success();
-    assert_eq!(
-        output.text(),
-        format!(
-            "{}\n{}\n{}\n",
-            MODULES / 10,
-            MODULES + 21,
-            MODULES * (MODULES - 1) / 2
-        )
-    );
+        let output = dev
+            .zg(&["run", "--input", "tree", "--", "sh", "-c", script])
+            .expect_success();
+        assert_eq!(
+            output.text(),
+            format!(
+                "{}\n{}\n{}\n",
+                MODULES / 10,
+                MODULES + 21,
+                MODULES * (MODULES - 1) / 2
+            )
+        );
+    }
 }

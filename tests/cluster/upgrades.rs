@@ -8,7 +8,8 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::support::{
-    Operator, Process, ZG, command_lines, copy_program, descendants, run, signal, try_signal, until,
+    Operator, Process, ZG, command_lines, copy_program, descendants, run, signal, try_signal,
+    until, wait_until,
 };
 
 /// The machines of an operator. Each has its program in `bin-NAME/zg`.
@@ -49,7 +50,7 @@ impl Site {
         command
             .args(usual.get_args())
             .current_dir(self.0.home())
-            .env_remove("ZG_CLUSTER");
+            .env_clear();
         command.envs(
             usual
                 .get_envs()
@@ -66,13 +67,9 @@ impl Site {
     }
 
     fn expect_status(&self, words: &str) {
-        let found = until(|| self.0.zg("status").text().contains(words).then_some(()));
-        assert!(
-            found.is_some(),
-            "{words}: {}\n{}",
-            self.0.zg("status").text(),
-            self.0.log("a")
-        );
+        wait_until(&format!("the status has '{words}'"), || {
+            self.0.zg("status").text().contains(words)
+        });
     }
 
     /// Waits until `count` nodes are up, and all whose names begin with `prefix` run this build.
@@ -98,11 +95,10 @@ impl Site {
                 .map(build_of)
                 .collect::<Vec<_>>()
         };
-        let found = until(|| {
+        until(&format!("{prefix} runs {build}"), || {
             Some(builds())
                 .filter(|all| all.len() == count && all.iter().all(|it| it.ends_with(build)))
         });
-        assert!(found.is_some(), "{prefix} runs {:?}, not {build}", builds());
     }
 
     fn prepend(&self, name: &str, line: &str) -> String {

@@ -36,6 +36,7 @@ fn avoid_midnight() {
 
 #[test]
 fn usage_needs_no_setup_and_a_budget_is_one_command() {
+    rootless!();
     let dev = Dev::with_gateway(1);
     avoid_midnight();
 
@@ -102,36 +103,6 @@ fn until_running(dev: &Dev, job: &str, count: u64) {
     });
 }
 
-#[test]
-fn memory_counts_as_its_share_of_a_worker_also_after_it_is_lowered() {
-    let dev = with_quick_meter("");
-    shell(
-        &dev,
-        "zg user limit mal --cpus 1; by mal submit --hold -- true",
-    )
-    .expect_success();
-    for line in [
-        "submit --cpus 0.001 --mem 900M -- true",
-        "job set last --mem 900M",
-    ] {
-        shell(&dev, &format!("by mal {line}")).expect_error(1, &["counts as 1.8"]);
-    }
-
-    shell(&dev, "zg user limit mal --cpus 2").expect_success();
-    let job = submit_as_mal(&dev, "--cpus 0.001 --mem 900M -- sleep 8");
-    until_running(&dev, &job, 1);
-    let shown = shell(&dev, "by mal whoami").text();
-    assert!(shown.contains("1.8"), "{shown}");
-
-    shell(
-        &dev,
-        "sleep 2; by mal job set last --mem 20M; by mal job wait last",
-    )
-    .expect_success();
-    let counted = seconds(&dev.job(&job));
-    assert!(counted >= 1.8 * 8.0, "{counted}");
-}
-
 fn until_explained(dev: &Dev, job: &str, part: &str) {
     dev.wait_until(part, || {
         dev.zg(&["job", "explain", job]).text().contains(part)
@@ -139,96 +110,9 @@ fn until_explained(dev: &Dev, job: &str, part: &str) {
 }
 
 #[test]
-fn a_time_limit_beyond_the_budget_gets_a_warning() {
-    let dev = Dev::start(1);
-    shell(
-        &dev,
-        "add mal; zg budget set mal 1; zg user set-unix-user mal nobody:65534",
-    )
-    .expect_success();
-
-    for (line, warns) in [
-        ("by mal run --time-limit 40m -- true", false),
-        ("by mal run --time-limit 40m --cpus 2 -- true", true),
-        ("by mal submit --hold --time-limit 30d -- true", true),
-        ("by mal job set last --time-limit 1m", false),
-        ("by mal job set last --time-limit 365d", true),
-        (
-            "ZG_CLUSTER=mal $(zg slurm links)/sbatch -H -t 90 --wrap true",
-            true,
-        ),
-    ] {
-        let output = shell(&dev, line).expect_success();
-        assert_eq!(
-            output.stderr.contains("warning: the budget of mal"),
-            warns,
-            "{line}: {output:?}"
-        );
-    }
-}
-
-#[test]
-fn single_jobs_share_the_budget_of_a_project_with_one_that_cannot_start() {
-    let dev = with_quick_meter("");
-    // 16.2 seconds cover the next minute of two such chunks.
-    shell(&dev, "by mal project add p; zg budget set mal/p 0.0045").expect_success();
-    let small = "--project p --cpus 0.1 --mem 20M";
-    submit_as_mal(
-        &dev,
-        &format!("{small} --array 1-999 --require absent --wait-for-workers -- true"),
-    );
-    let jobs = [(); 6].map(|()| submit_as_mal(&dev, &format!("{small} -- sleep 1000")));
-
-    let running = || {
-        jobs.iter()
-            .filter(|job| dev.job(job)["state"] == "running")
-            .count()
-    };
-    dev.wait_until("two run", || running() >= 2);
-    until_explained(&dev, &jobs[5], "mal/p does not cover the next minute");
-    assert_eq!(running(), 2);
-
-    shell(&dev, "zg budget remove mal/p").expect_success();
-    dev.wait_until("all run", || running() == 6);
-}
-
-#[test]
-fn chunks_that_exceed_a_budget_are_stopped_with_their_grace_and_held() {
-    let dev = with_quick_meter("budget_stop_percent = 200");
-    let job = submit_as_mal(
-        &dev,
-        "--shell 'trap \"sleep 1; echo saved; exit 0\" TERM; sleep 1000 & wait'",
-    );
-    until_running(&dev, &job, 1);
-
-    // 7.2 seconds.
-    shell(&dev, "zg budget set mal 0.002").expect_success();
-    let waiting = submit_as_mal(&dev, "-- true");
-    until_explained(&dev, &waiting, "is used up");
-    let refused = shell(&dev, &format!("by mal job shell {job} -- true"));
-    assert!(
-        refused.stderr.contains("no new command starts"),
-        "{refused:?}"
-    );
-
-    until_explained(&dev, &job, "exceeded a budget");
-    let counted = seconds(&dev.job(&job));
-    assert!((14.4..25.0).contains(&counted), "{counted}");
-    dev.wait_until("its last words are stored", || {
-        dev.zg(&["job", "logs", &job, "--attempt", "1"])
-            .text()
-            .contains("saved")
-    });
-
-    shell(&dev, "zg budget set mal 1").expect_success();
-    dev.expect_finished(&waiting);
-    assert_eq!(dev.job(&job)["chunks"]["waiting"], 1);
-    shell(&dev, &format!("by mal job release {job}")).expect_success();
-    until_running(&dev, &job, 1);
-}
-
-#[test]
+#[ignore = "ci"]
 fn only_members_charge_a_project() {
+    as_root!();
     let dev = Dev::with_gateway(1);
     shell(&dev, "add head; add student; by head project add genome").expect_success();
     shell(&dev, "by student run --project head/genome -- true")
@@ -264,8 +148,9 @@ fn only_members_charge_a_project() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn an_admitted_worker_is_paid_for_what_it_held_whatever_the_program_does() {
+    as_root!();
     let dev = Dev::with_gateway(1);
     shell(&dev, "add eve; add bob; by eve project add primes").expect_success();
     shell(
@@ -322,8 +207,9 @@ fn an_admitted_worker_is_paid_for_what_it_held_whatever_the_program_does() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_buyer_whose_jobs_fail_on_a_sold_worker_ends_only_his_own_admission() {
+    as_root!();
     let dev = Dev::start(1);
     shell(&dev, "add ann; add mal; add bob").expect_success();
     let _worker = worker_of(&dev, "bob");
@@ -345,33 +231,168 @@ fn a_buyer_whose_jobs_fail_on_a_sold_worker_ends_only_his_own_admission() {
         project.contains("suspect")
     });
 
-    let project = shell(&dev, "by ann project info ofann").text();
+    let project = shell(&dev, "by ann project info ofann")
+        .expect_success()
+        .text();
     assert!(!project.contains("suspect"), "{project}");
     assert_eq!(dev.node("bob-pc")["is_suspect"], false);
     let run = "zg node drain worker1; by ann run --project ofann -- true; zg ledger audit";
     shell(&dev, run).expect_success();
 }
 
-#[test]
-fn chunks_stop_and_wait_when_their_fund_runs_low() {
-    let dev = Dev::with_gateway(1);
+mod soak {
+    use super::*;
 
-    // The fund pays for 65 seconds.
-    let fund = "add poor; by poor project add small; by poor project fund small '0.65 ZIG' --pay '36 ZIG/cpu-hour'";
-    let job = shell(
-        &dev,
-        &format!("{{ {fund}; }} >&2; by poor -q submit --project small -- sleep 1000"),
-    )
-    .expect_success()
-    .text();
-    let counts = |state: &str| dev.job(job.trim())["chunks"][state] == 1;
-    dev.wait_until("it runs", || counts("running"));
-    dev.wait_until("it is stopped", || !counts("running"));
-    let explained = dev.zg(&["job", "explain", job.trim()]).text();
-    assert!(explained.contains("fund"), "{explained}");
-    shell(&dev, "by poor project fund small '2 ZIG'").expect_success();
-    dev.wait_until("it runs again", || counts("running"));
-    shell(&dev, "by poor job cancel last; zg ledger audit").expect_success();
+    #[test]
+    #[ignore = "soak"]
+    fn memory_counts_as_its_share_of_a_worker_also_after_it_is_lowered() {
+        as_root!();
+        let dev = with_quick_meter("");
+        shell(
+            &dev,
+            "zg user limit mal --cpus 1; by mal submit --hold -- true",
+        )
+        .expect_success();
+        for line in [
+            "submit --cpus 0.001 --mem 900M -- true",
+            "job set last --mem 900M",
+        ] {
+            shell(&dev, &format!("by mal {line}")).expect_error(1, &["counts as 1.8"]);
+        }
 
-    check_all_lists(&dev);
+        shell(&dev, "zg user limit mal --cpus 2").expect_success();
+        let job = submit_as_mal(&dev, "--cpus 0.001 --mem 900M -- sleep 8");
+        until_running(&dev, &job, 1);
+        let shown = shell(&dev, "by mal whoami").text();
+        assert!(shown.contains("1.8"), "{shown}");
+
+        shell(
+            &dev,
+            "sleep 2; by mal job set last --mem 20M; by mal job wait last",
+        )
+        .expect_success();
+        let counted = seconds(&dev.job(&job));
+        assert!(counted >= 1.8 * 8.0, "{counted}");
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_time_limit_beyond_the_budget_gets_a_warning() {
+        as_root!();
+        let dev = Dev::start(1);
+        shell(
+            &dev,
+            "add mal; zg budget set mal 1; zg user set-unix-user mal nobody:65534",
+        )
+        .expect_success();
+
+        for (line, warns) in [
+            ("by mal run --time-limit 40m -- true", false),
+            ("by mal run --time-limit 40m --cpus 2 -- true", true),
+            ("by mal submit --hold --time-limit 30d -- true", true),
+            ("by mal job set last --time-limit 1m", false),
+            ("by mal job set last --time-limit 365d", true),
+            (
+                "ZG_CLUSTER=mal $(zg slurm links)/sbatch -H -t 90 --wrap true",
+                true,
+            ),
+        ] {
+            let output = shell(&dev, line).expect_success();
+            assert_eq!(
+                output.stderr.contains("warning: the budget of mal"),
+                warns,
+                "{line}: {output:?}"
+            );
+        }
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn single_jobs_share_the_budget_of_a_project_with_one_that_cannot_start() {
+        as_root!();
+        let dev = with_quick_meter("");
+        // 16.2 seconds cover the next minute of two such chunks.
+        shell(&dev, "by mal project add p; zg budget set mal/p 0.0045").expect_success();
+        let small = "--project p --cpus 0.1 --mem 20M";
+        submit_as_mal(
+            &dev,
+            &format!("{small} --array 1-999 --require absent --wait-for-workers -- true"),
+        );
+        let jobs = [(); 6].map(|()| submit_as_mal(&dev, &format!("{small} -- sleep 1000")));
+
+        let running = || {
+            jobs.iter()
+                .filter(|job| dev.job(job)["state"] == "running")
+                .count()
+        };
+        dev.wait_until("two run", || running() >= 2);
+        until_explained(&dev, &jobs[5], "mal/p does not cover the next minute");
+        assert_eq!(running(), 2);
+
+        shell(&dev, "zg budget remove mal/p").expect_success();
+        dev.wait_until("all run", || running() == 6);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn chunks_that_exceed_a_budget_are_stopped_with_their_grace_and_held() {
+        as_root!();
+        let dev = with_quick_meter("budget_stop_percent = 200");
+        let job = submit_as_mal(
+            &dev,
+            "--shell 'trap \"sleep 1; echo saved; exit 0\" TERM; sleep 1000 & wait'",
+        );
+        until_running(&dev, &job, 1);
+
+        // 7.2 seconds.
+        shell(&dev, "zg budget set mal 0.002").expect_success();
+        let waiting = submit_as_mal(&dev, "-- true");
+        until_explained(&dev, &waiting, "is used up");
+        let refused = shell(&dev, &format!("by mal job shell {job} -- true"));
+        assert!(
+            refused.stderr.contains("no new command starts"),
+            "{refused:?}"
+        );
+
+        until_explained(&dev, &job, "exceeded a budget");
+        let counted = seconds(&dev.job(&job));
+        assert!((14.4..25.0).contains(&counted), "{counted}");
+        dev.wait_until("its last words are stored", || {
+            dev.zg(&["job", "logs", &job, "--attempt", "1"])
+                .text()
+                .contains("saved")
+        });
+
+        shell(&dev, "zg budget set mal 1").expect_success();
+        dev.expect_finished(&waiting);
+        assert_eq!(dev.job(&job)["chunks"]["waiting"], 1);
+        shell(&dev, &format!("by mal job release {job}")).expect_success();
+        until_running(&dev, &job, 1);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn chunks_stop_and_wait_when_their_fund_runs_low() {
+        as_root!();
+        let dev = Dev::with_gateway(1);
+
+        // The fund pays for 65 seconds.
+        let fund = "add poor; by poor project add small; by poor project fund small '0.65 ZIG' --pay '36 ZIG/cpu-hour'";
+        let job = shell(
+            &dev,
+            &format!("{{ {fund}; }} >&2; by poor -q submit --project small -- sleep 1000"),
+        )
+        .expect_success()
+        .text();
+        let counts = |state: &str| dev.job(job.trim())["chunks"][state] == 1;
+        dev.wait_until("it runs", || counts("running"));
+        dev.wait_until("it is stopped", || !counts("running"));
+        let explained = dev.zg(&["job", "explain", job.trim()]).text();
+        assert!(explained.contains("fund"), "{explained}");
+        shell(&dev, "by poor project fund small '2 ZIG'").expect_success();
+        dev.wait_until("it runs again", || counts("running"));
+        shell(&dev, "by poor job cancel last; zg ledger audit").expect_success();
+
+        check_all_lists(&dev);
+    }
 }

@@ -5,8 +5,9 @@ use serde_json::json;
 use crate::support::{Http, Process, an_image, with_ann_and_bob};
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn containers_run_as_the_unix_user_of_their_owner() {
+    as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = with_ann_and_bob(&["--no-gateway"]);
     an_image(
         dev.folder(),
@@ -35,6 +36,7 @@ fn containers_run_as_the_unix_user_of_their_owner() {
 
 #[test]
 fn an_invitation_works_once() {
+    rootless!();
     let dev = with_ann_and_bob(&["--no-gateway"]);
     dev.zg(&["--cluster", "eve", "login", "bob.invitation"])
         .expect_error(1, &["was used already"]);
@@ -65,7 +67,9 @@ fn an_invitation_works_once() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_token_has_the_rights_of_its_account() {
+    as_root!();
     let dev = with_ann_and_bob(&[]);
     let http = |who: &str| {
         dev.zg_as(who, &["ledger", "account", "new", who])
@@ -156,6 +160,7 @@ fn a_token_has_the_rights_of_its_account() {
 
 #[test]
 fn jobs_and_files_are_hidden_from_other_users() {
+    rootless!();
     let dev = with_ann_and_bob(&["--no-gateway"]);
     let job = dev
         .zg_as(
@@ -187,6 +192,7 @@ fn jobs_and_files_are_hidden_from_other_users() {
     }
     assert!(
         !dev.zg_as("bob", &["job", "list", "--all"])
+            .expect_success()
             .text()
             .contains("sleep")
     );
@@ -249,6 +255,7 @@ fn jobs_and_files_are_hidden_from_other_users() {
 
 #[test]
 fn a_shared_job_can_be_read_but_not_changed() {
+    rootless!();
     let dev = with_ann_and_bob(&["--no-gateway"]);
     dev.write("in", "data\n");
     let run = [
@@ -295,6 +302,7 @@ fn a_shared_job_can_be_read_but_not_changed() {
         .expect_error(1, &["only ann may change it"]);
     assert!(
         !dev.zg_as("bob", &["--json", "job", "info", &job])
+            .expect_success()
             .text()
             .contains("SECRET")
     );
@@ -313,7 +321,9 @@ fn a_shared_job_can_be_read_but_not_changed() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_personal_worker_runs_only_the_jobs_of_its_owner() {
+    as_root!();
     let dev = with_ann_and_bob(&["--no-gateway"]);
     dev.zg_as("bob", &["invite", "storage"])
         .expect_error(1, &["ask an operator"]);
@@ -353,8 +363,9 @@ fn a_personal_worker_runs_only_the_jobs_of_its_owner() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn programs_run_as_the_unix_user_of_their_owner() {
+    as_root!(Program("/usr/bin/python3"));
     let dev = with_ann_and_bob(&["--no-gateway"]);
     let id = |who: &str| {
         dev.zg_as(who, &["run", "--", "id", "-u"])
@@ -447,41 +458,9 @@ fn programs_run_as_the_unix_user_of_their_owner() {
 }
 
 #[test]
-fn results_can_be_used_by_their_owner_only() {
-    let dev = with_ann_and_bob(&["--no-gateway"]);
-    dev.write("in", "data\n");
-    let made = dev.zg_as(
-        "ann",
-        &[
-            "run",
-            "--input",
-            "in",
-            "--get",
-            "got",
-            "--",
-            "sh",
-            "-c",
-            "cat in > out",
-        ],
-    );
-    made.expect_success();
-    assert_eq!(
-        std::fs::read_to_string(dev.folder().join("got/out")).expect("fetched"),
-        "data\n"
-    );
-    let input = "job:last:before";
-    assert_eq!(
-        dev.zg_as("ann", &["run", "--input", input, "--", "cat", "before/out"])
-            .expect_success()
-            .text(),
-        "data\n"
-    );
-    dev.zg_as("bob", &["run", "--input", input, "--", "true"])
-        .expect_error(3, &["no job 'last'"]);
-}
-
-#[test]
+#[ignore = "ci"]
 fn a_removed_person_has_no_access() {
+    as_root!();
     let dev = with_ann_and_bob(&["--no-gateway"]);
     let job = dev
         .zg_as("bob", &["--quiet", "submit", "--", "sleep", "1000"])

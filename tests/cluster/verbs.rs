@@ -11,6 +11,7 @@ fn zg(dev: &Dev, line: &str) -> String {
 
 #[test]
 fn the_daily_verbs_need_no_noun() {
+    rootless!();
     let dev = Dev::start(1);
     dev.zg(&["submit", "--shell", "echo hello | tee out.txt"])
         .expect_success();
@@ -29,7 +30,9 @@ fn the_daily_verbs_need_no_noun() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn job_ls_lists_jobs_or_the_files_of_one() {
+    rootless!();
     let dev = Dev::start(1);
     zg(&dev, "job run -- touch out.txt");
     zg(&dev, "submit --hold -- true");
@@ -45,7 +48,9 @@ fn job_ls_lists_jobs_or_the_files_of_one() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_quiet_list_of_results_names_their_job() {
+    rootless!();
     let dev = Dev::start(1);
     dev.zg(&["run", "--shell", "echo other > out"])
         .expect_success();
@@ -59,7 +64,9 @@ fn a_quiet_list_of_results_names_their_job() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn commands_take_all_jobs_of_a_quiet_list() {
+    rootless!();
     let dev = Dev::start(1);
     for _ in 1..=3 {
         zg(&dev, "submit --hold -- true");
@@ -84,77 +91,87 @@ fn commands_take_all_jobs_of_a_quiet_list() {
     dev.stop();
 }
 
-#[test]
-fn a_quiet_list_has_the_ids_that_rm_takes() {
-    let dev = Dev::with_gateway(1);
-    let value = dev.write("value", "hidden");
-    let mut set_secret = dev.command(&["secret", "set", "WORD"]);
-    set_secret.stdin(std::fs::File::open(value).expect("it was written"));
-    crate::support::run(&mut set_secret).expect_success();
-    for line in [
-        "file put value",
-        "token add",
-        "user add ann",
-        "project add genome",
-        "budget set ann 1 cpu-hours",
-        "budget set ann 1 gpu-hours",
-    ] {
-        zg(&dev, line);
-    }
+mod soak {
+    use super::*;
 
-    for noun in ["file", "secret", "token", "budget", "project"] {
-        let ids = zg(&dev, &format!("{noun} ls -q"));
-        assert_eq!(ids.lines().count(), 1, "{noun}: {ids}");
-        zg(&dev, &format!("{noun} rm -- {ids}"));
-        assert_eq!(zg(&dev, &format!("{noun} ls -q")), "", "{noun}");
-    }
-
-    assert_eq!(zg(&dev, "user ls -q"), "ann\ngateway\n");
-    zg(&dev, "user rm ann");
-    assert_eq!(zg(&dev, "user ls -q"), "gateway\n");
-    dev.stop();
-}
-
-#[test]
-fn a_quiet_list_has_the_ids_that_info_takes() {
-    let dev = Dev::start(1);
-    zg(&dev, "submit --hold --array 3,5 -- true");
-    assert_eq!(zg(&dev, "chunk ls 1 -q"), "1.3\n1.5\n");
-
-    for noun in ["job", "node", "ledger account"] {
-        let ids = zg(&dev, &format!("{noun} ls -q"));
-        assert_ne!(ids, "", "{noun}");
-        for id in ids.lines() {
-            zg(&dev, &format!("{noun} info {id}"));
+    #[test]
+    #[ignore = "soak"]
+    fn a_quiet_list_has_the_ids_that_rm_takes() {
+        as_root!();
+        let dev = Dev::with_gateway(1);
+        let value = dev.write("value", "hidden");
+        let mut set_secret = dev.command(&["secret", "set", "WORD"]);
+        set_secret.stdin(std::fs::File::open(value).expect("it was written"));
+        crate::support::run(&mut set_secret).expect_success();
+        for line in [
+            "file put value",
+            "token add",
+            "user add ann",
+            "project add genome",
+            "budget set ann 1 cpu-hours",
+            "budget set ann 1 gpu-hours",
+        ] {
+            zg(&dev, line);
         }
-    }
-    dev.stop();
-}
 
-#[test]
-fn a_quiet_list_has_no_header_and_json_stays_whole() {
-    let dev = Dev::start(1);
+        for noun in ["file", "secret", "token", "budget", "project"] {
+            let ids = zg(&dev, &format!("{noun} ls -q"));
+            assert_eq!(ids.lines().count(), 1, "{noun}: {ids}");
+            zg(&dev, &format!("{noun} rm -- {ids}"));
+            assert_eq!(zg(&dev, &format!("{noun} ls -q")), "", "{noun}");
+        }
 
-    for noun in [
-        "key",
-        "cluster",
-        "service",
-        "task",
-        "task result",
-        "ledger protocol",
-        "ledger reservation",
-    ] {
-        let table = zg(&dev, &format!("{noun} ls"));
-        let first_column: Vec<&str> = table
-            .lines()
-            .skip(1)
-            .filter_map(|row| row.split_whitespace().next())
-            .collect();
-        let ids = zg(&dev, &format!("{noun} ls -q"));
-        assert_eq!(ids.lines().collect::<Vec<_>>(), first_column, "{noun}");
+        assert_eq!(zg(&dev, "user ls -q"), "ann\ngateway\n");
+        zg(&dev, "user rm ann");
+        assert_eq!(zg(&dev, "user ls -q"), "gateway\n");
+        dev.stop();
     }
 
-    assert_eq!(zg(&dev, "ledger market agreements -q"), "");
-    assert_eq!(zg(&dev, "key ls -q --json"), zg(&dev, "key ls --json"));
-    dev.stop();
+    #[test]
+    #[ignore = "soak"]
+    fn a_quiet_list_has_the_ids_that_info_takes() {
+        as_root!();
+        let dev = Dev::start(1);
+        zg(&dev, "submit --hold --array 3,5 -- true");
+        assert_eq!(zg(&dev, "chunk ls 1 -q"), "1.3\n1.5\n");
+
+        for noun in ["job", "node", "ledger account"] {
+            let ids = zg(&dev, &format!("{noun} ls -q"));
+            assert_ne!(ids, "", "{noun}");
+            for id in ids.lines() {
+                zg(&dev, &format!("{noun} info {id}"));
+            }
+        }
+        dev.stop();
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_quiet_list_has_no_header_and_json_stays_whole() {
+        as_root!();
+        let dev = Dev::start(1);
+
+        for noun in [
+            "key",
+            "cluster",
+            "service",
+            "task",
+            "task result",
+            "ledger protocol",
+            "ledger reservation",
+        ] {
+            let table = zg(&dev, &format!("{noun} ls"));
+            let first_column: Vec<&str> = table
+                .lines()
+                .skip(1)
+                .filter_map(|row| row.split_whitespace().next())
+                .collect();
+            let ids = zg(&dev, &format!("{noun} ls -q"));
+            assert_eq!(ids.lines().collect::<Vec<_>>(), first_column, "{noun}");
+        }
+
+        assert_eq!(zg(&dev, "ledger market agreements -q"), "");
+        assert_eq!(zg(&dev, "key ls -q --json"), zg(&dev, "key ls --json"));
+        dev.stop();
+    }
 }

@@ -8,11 +8,13 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use crate::support::{
-    Dev, Mark, SmallDisk, descendants, short_folder, try_signal, with_own_scratch,
+    Dev, Gate, Mark, SmallDisk, descendants, short_folder, try_signal, with_own_scratch,
 };
 
 #[test]
+#[ignore = "ci"]
 fn a_chunk_whose_files_cannot_all_be_kept_fails_and_keeps_the_rest() {
+    as_root!();
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let many = "echo 42 > result; mkdir d; cd d; seq 66000 | xargs touch";
     dev.zg(&["run", "--", "sh", "-c", many])
@@ -45,7 +47,9 @@ fn a_chunk_whose_files_cannot_all_be_kept_fails_and_keeps_the_rest() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_declared_link_to_a_directory_that_is_not_kept_fails_its_chunk() {
+    as_root!();
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let script = "mkdir r; echo r > r/f; ln -s r res; ln -s /tmp scratch; mkfifo pipe";
     dev.zg(&["run", "--output", "res", "--", "sh", "-c", script])
@@ -56,7 +60,9 @@ fn a_declared_link_to_a_directory_that_is_not_kept_fails_its_chunk() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_program_behind_a_shell_gets_its_grace() {
+    as_root!(Program("/usr/bin/python3"));
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let simulate = "import os, signal, sys, time
 n = int(open('state').read()) if os.path.exists('state') else 0
@@ -83,103 +89,19 @@ signal.signal(signal.SIGTERM, save); time.sleep(100)";
 }
 
 #[test]
+#[ignore = "ci"]
 fn chunks_that_run_together_have_different_process_ids() {
+    as_root!();
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
-    let ids = dev
-        .zg(&[
-            "run",
-            "--array",
-            "1-2",
-            "--",
-            "sh",
-            "-c",
-            "echo $$; sleep 0.5",
-        ])
-        .expect_success()
-        .text();
+    let gate = Gate::closed();
+    let script = format!("echo $$; {}", gate.wait());
+    let job = dev.submit(&["--array", "1-2", "--host-tmp", "--shell", &script]);
+    dev.wait_until("both run", || dev.job(&job)["chunks"]["running"] == 2);
+    gate.open();
+    dev.expect_finished(&job);
+
+    let ids = dev.zg(&["logs", &job]).expect_success().text();
     assert_eq!(ids.lines().collect::<BTreeSet<_>>().len(), 2, "{ids}");
-}
-
-#[test]
-fn the_documented_examples_work_with_200_chunks() {
-    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
-    let run = |arguments: &[&str]| {
-        dev.zg(&[&["run"], arguments].concat())
-            .expect_success()
-            .text()
-    };
-    let numbers: String = (1..=200).map(|number| format!("{number}\n")).collect();
-
-    let job = dev.submit(&[
-        "--array",
-        "1-200",
-        "-I",
-        "N",
-        "--",
-        "sh",
-        "-c",
-        "echo N > count.txt",
-    ]);
-
-    // The first starts while the job runs, the others after its end.
-    for _ in 0..3 {
-        let input = format!("job:{job}.%{{CHUNK}}/count.txt");
-        let next = dev.submit(&[
-            "--array",
-            "1-200",
-            "--input",
-            &input,
-            "--",
-            "cat",
-            "count.txt",
-        ]);
-        dev.expect_finished(&next);
-        assert_eq!(dev.zg(&["job", "logs", &next]).text(), numbers);
-    }
-
-    assert_eq!(
-        run(&[
-            "--input",
-            &format!("job:{job}:parts"),
-            "--",
-            "sh",
-            "-c",
-            "cat parts/*/count.txt"
-        ]),
-        numbers
-    );
-    assert_eq!(
-        run(&[
-            "--input",
-            &format!("job:{job}/*/count.txt:all.txt"),
-            "--",
-            "cat",
-            "all.txt"
-        ]),
-        numbers
-    );
-
-    dev.zg(&["job", "get", &format!("{job}/*/count.txt"), "counts"])
-        .expect_success();
-    dev.write(
-        "lines",
-        (1..=200)
-            .map(|number| format!("counts/{number:03}/count.txt\n"))
-            .collect::<String>(),
-    );
-    let each = dev.submit(&[
-        "--each-line",
-        "lines",
-        "-I",
-        "{}",
-        "--input",
-        "{}",
-        "--",
-        "cat",
-        "{}",
-    ]);
-    dev.expect_finished(&each);
-    assert_eq!(dev.zg(&["job", "logs", &each]).text(), numbers);
 }
 
 /// Signals all processes of the worker within 100 ms, the programs first, as Slurm and Kubernetes
@@ -229,41 +151,11 @@ pub fn signal_all(dev: &Dev, rounds: u32) {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_worker_whose_processes_all_get_sigterm_returns_its_chunks() {
+    as_root!();
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     signal_all(&dev, 2);
-}
-
-#[test]
-fn a_run_that_survives_the_loss_of_its_worker_counts_no_crash() {
-    let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
-    let (mark, go) = (Mark::new(), dev.folder().join("go"));
-    let script = format!("until [ -e {} ]; do sleep 0.1; done", go.display());
-    let job = dev.submit(&[
-        "--crash-limit",
-        "2",
-        "--host-tmp",
-        "--env",
-        mark.variable(),
-        "--",
-        "sh",
-        "-c",
-        &script,
-    ]);
-    mark.wait_for(1);
-    for attempt in [2, 3] {
-        dev.signal("worker1", libc::SIGSTOP);
-        dev.wait_until("the worker is lost", || {
-            dev.chunks(&job)[0]["state"] == "failed" || dev.chunks(&job)[0]["attempt"] == attempt
-        });
-        dev.signal("worker1", libc::SIGCONT);
-        dev.wait_until("the worker is back", || {
-            dev.node("worker1")["state"] == "up"
-        });
-        sleep(Duration::from_secs(2));
-    }
-    fs::write(go, "").expect("written");
-    dev.expect_finished(&job);
 }
 
 /// Stops the only storage node while chunks read their inputs, write their results, and wait to
@@ -312,7 +204,9 @@ pub fn stop_storage(dev: &Dev, away: Duration) {
 }
 
 #[test]
+#[ignore = "ci"]
 fn chunks_wait_while_storage_is_away() {
+    as_root!();
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
 
     // Reads give up, and the chunks run again although they have no retries.
@@ -387,54 +281,9 @@ pub fn stream(files: u32, large: u32) {
 }
 
 #[test]
-#[ignore = "needs root"]
-fn more_than_the_disk_of_a_worker_streams_through_a_job() {
-    stream(15, 480);
-}
-
-#[test]
-#[ignore = "needs root"]
-fn no_run_pays_for_the_copy_of_its_outputs() {
-    let disk = SmallDisk::mount(450);
-    let dev = with_small_worker(&disk, &[]);
-
-    dev.zg(&[
-        "run",
-        "--",
-        "sh",
-        "-c",
-        "for n in $(seq 40); do head -c 6M /dev/zero > $n; done",
-    ])
-    .expect_success();
-    let script = "head -c 180M /dev/zero > $ZG_OUTPUT_DIR/state; sleep 3";
-    dev.zg(&["run", "--save-every", "1s", "--", "sh", "-c", script])
-        .expect_success();
-}
-
-#[test]
-#[ignore = "needs root"]
-fn no_run_pays_for_outputs_that_wait_for_storage() {
-    let disk = SmallDisk::mount(450);
-    let dev = with_small_worker(&disk, &[]);
-
-    dev.signal("storage1", libc::SIGSTOP);
-    let job = dev.submit(&[
-        "--no-input",
-        "--array",
-        "1-12",
-        "--",
-        "sh",
-        "-c",
-        "head -c 50M /dev/zero > f; sleep 0.5",
-    ]);
-    sleep(Duration::from_secs(6));
-    dev.signal("storage1", libc::SIGCONT);
-    dev.expect_finished(&job);
-}
-
-#[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn an_incomplete_save_does_not_replace_a_complete_one() {
+    as_root!();
     let disk = SmallDisk::mount(450);
     let dev = with_small_worker(&disk, &[]);
 
@@ -451,57 +300,233 @@ fn an_incomplete_save_does_not_replace_a_complete_one() {
     dev.zg(&["job", "cancel", &job]).expect_success();
 }
 
-#[test]
-#[ignore = "needs root"]
-fn too_many_open_inputs_fail_only_their_reader() {
-    let disk = SmallDisk::mount(450);
-    let dev = with_small_worker(&disk, &[]);
+mod soak {
+    use super::*;
 
-    fs::create_dir(dev.folder().join("small")).expect("made");
-    (0..75).for_each(|number| drop(dev.write(&format!("small/{number}"), vec![number; 7 << 20])));
-    let neighbour = dev.submit(&[
-        "--",
-        "sh",
-        "-c",
-        "while head -c 1M /dev/zero > f; do sleep 0.1; done",
-    ]);
+    #[test]
+    #[ignore = "soak"]
+    fn the_documented_examples_work_with_200_chunks() {
+        as_root!();
+        let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
+        let run = |arguments: &[&str]| {
+            dev.zg(&[&["run"], arguments].concat())
+                .expect_success()
+                .text()
+        };
+        let numbers: String = (1..=200).map(|number| format!("{number}\n")).collect();
 
-    let read = |count: u32| {
-        let script =
-            format!("[f.read(1) for f in [open(f'small/{{n}}', 'rb') for n in range({count})]]");
-        dev.zg(&[
-            "run",
-            "--input",
-            "small",
+        let job = dev.submit(&[
+            "--array",
+            "1-200",
+            "-I",
+            "N",
             "--",
-            "/usr/bin/python3",
+            "sh",
+            "-c",
+            "echo N > count.txt",
+        ]);
+
+        // The first starts while the job runs, the others after its end.
+        for _ in 0..3 {
+            let input = format!("job:{job}.%{{CHUNK}}/count.txt");
+            let next = dev.submit(&[
+                "--array",
+                "1-200",
+                "--input",
+                &input,
+                "--",
+                "cat",
+                "count.txt",
+            ]);
+            dev.expect_finished(&next);
+            assert_eq!(dev.zg(&["job", "logs", &next]).text(), numbers);
+        }
+
+        assert_eq!(
+            run(&[
+                "--input",
+                &format!("job:{job}:parts"),
+                "--",
+                "sh",
+                "-c",
+                "cat parts/*/count.txt"
+            ]),
+            numbers
+        );
+        assert_eq!(
+            run(&[
+                "--input",
+                &format!("job:{job}/*/count.txt:all.txt"),
+                "--",
+                "cat",
+                "all.txt"
+            ]),
+            numbers
+        );
+
+        dev.zg(&["job", "get", &format!("{job}/*/count.txt"), "counts"])
+            .expect_success();
+        dev.write(
+            "lines",
+            (1..=200)
+                .map(|number| format!("counts/{number:03}/count.txt\n"))
+                .collect::<String>(),
+        );
+        let each = dev.submit(&[
+            "--each-line",
+            "lines",
+            "-I",
+            "{}",
+            "--input",
+            "{}",
+            "--",
+            "cat",
+            "{}",
+        ]);
+        dev.expect_finished(&each);
+        assert_eq!(dev.zg(&["job", "logs", &each]).text(), numbers);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_run_that_survives_the_loss_of_its_worker_counts_no_crash() {
+        as_root!();
+        let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
+        let (mark, go) = (Mark::new(), dev.folder().join("go"));
+        let script = format!("until [ -e {} ]; do sleep 0.1; done", go.display());
+        let job = dev.submit(&[
+            "--crash-limit",
+            "2",
+            "--host-tmp",
+            "--env",
+            mark.variable(),
+            "--",
+            "sh",
             "-c",
             &script,
+        ]);
+        mark.wait_for(1);
+        for attempt in [2, 3] {
+            dev.signal("worker1", libc::SIGSTOP);
+            dev.wait_until("the worker is lost", || {
+                dev.chunks(&job)[0]["state"] == "failed"
+                    || dev.chunks(&job)[0]["attempt"] == attempt
+            });
+            dev.signal("worker1", libc::SIGCONT);
+            dev.wait_until("the worker is back", || {
+                dev.node("worker1")["state"] == "up"
+            });
+            sleep(Duration::from_secs(2));
+        }
+        fs::write(go, "").expect("written");
+        dev.expect_finished(&job);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn more_than_the_disk_of_a_worker_streams_through_a_job() {
+        as_root!();
+        stream(15, 480);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn no_run_pays_for_the_copy_of_its_outputs() {
+        as_root!();
+        let disk = SmallDisk::mount(450);
+        let dev = with_small_worker(&disk, &[]);
+
+        dev.zg(&[
+            "run",
+            "--",
+            "sh",
+            "-c",
+            "for n in $(seq 40); do head -c 6M /dev/zero > $n; done",
         ])
-    };
-    read(40).expect_success();
-    assert!(read(75).stderr.contains("the open inputs need more than"));
-    assert_eq!(dev.chunks(&neighbour)[0]["state"], "running");
-    assert_eq!(dev.chunks(&neighbour)[0]["attempt"], 1);
-    dev.zg(&["job", "cancel", &neighbour]).expect_success();
-}
+        .expect_success();
+        let script = "head -c 180M /dev/zero > $ZG_OUTPUT_DIR/state; sleep 3";
+        dev.zg(&["run", "--save-every", "1s", "--", "sh", "-c", script])
+            .expect_success();
+    }
 
-#[test]
-#[ignore = "needs root"]
-fn inputs_that_can_never_fit_fail_their_chunk_once_with_both_sizes() {
-    let disk = SmallDisk::mount(450);
-    let dev = with_small_worker(&disk, &["--no-fuse"]);
-    dev.write("large", vec![7; 240 << 20]);
-    let output = dev.zg(&["run", "--input", "large", "--", "wc", "-c", "large"]);
-    assert!(
-        output.stderr.contains("480.0 MiB") && output.stderr.contains("which has room for"),
-        "{output:?}"
-    );
-    assert_eq!(dev.chunks("last")[0]["attempt"], 1);
+    #[test]
+    #[ignore = "soak"]
+    fn no_run_pays_for_outputs_that_wait_for_storage() {
+        as_root!();
+        let disk = SmallDisk::mount(450);
+        let dev = with_small_worker(&disk, &[]);
 
-    // The copies of ended jobs give way.
-    for number in 0..3 {
-        dev.write("large", vec![number; 100 << 20]);
-        dev.expect_finished(&dev.submit(&["--input", "large", "--", "wc", "-c", "large"]));
+        dev.signal("storage1", libc::SIGSTOP);
+        let job = dev.submit(&[
+            "--no-input",
+            "--array",
+            "1-12",
+            "--",
+            "sh",
+            "-c",
+            "head -c 50M /dev/zero > f; sleep 0.5",
+        ]);
+        sleep(Duration::from_secs(6));
+        dev.signal("storage1", libc::SIGCONT);
+        dev.expect_finished(&job);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn too_many_open_inputs_fail_only_their_reader() {
+        as_root!(Program("/usr/bin/python3"));
+        let disk = SmallDisk::mount(450);
+        let dev = with_small_worker(&disk, &[]);
+
+        fs::create_dir(dev.folder().join("small")).expect("made");
+        (0..75)
+            .for_each(|number| drop(dev.write(&format!("small/{number}"), vec![number; 7 << 20])));
+        let neighbour = dev.submit(&[
+            "--",
+            "sh",
+            "-c",
+            "while head -c 1M /dev/zero > f; do sleep 0.1; done",
+        ]);
+
+        let read = |count: u32| {
+            let script = format!(
+                "[f.read(1) for f in [open(f'small/{{n}}', 'rb') for n in range({count})]]"
+            );
+            dev.zg(&[
+                "run",
+                "--input",
+                "small",
+                "--",
+                "/usr/bin/python3",
+                "-c",
+                &script,
+            ])
+        };
+        read(40).expect_success();
+        assert!(read(75).stderr.contains("the open inputs need more than"));
+        assert_eq!(dev.chunks(&neighbour)[0]["state"], "running");
+        assert_eq!(dev.chunks(&neighbour)[0]["attempt"], 1);
+        dev.zg(&["job", "cancel", &neighbour]).expect_success();
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn inputs_that_can_never_fit_fail_their_chunk_once_with_both_sizes() {
+        as_root!();
+        let disk = SmallDisk::mount(450);
+        let dev = with_small_worker(&disk, &["--no-fuse"]);
+        dev.write("large", vec![7; 240 << 20]);
+        let output = dev.zg(&["run", "--input", "large", "--", "wc", "-c", "large"]);
+        assert!(
+            output.stderr.contains("480.0 MiB") && output.stderr.contains("which has room for"),
+            "{output:?}"
+        );
+        assert_eq!(dev.chunks("last")[0]["attempt"], 1);
+
+        // The copies of ended jobs give way.
+        for number in 0..3 {
+            dev.write("large", vec![number; 100 << 20]);
+            dev.expect_finished(&dev.submit(&["--input", "large", "--", "wc", "-c", "large"]));
+        }
     }
 }

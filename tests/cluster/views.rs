@@ -29,6 +29,7 @@ fn paths_below(directory: &Path, depth: usize, paths: &mut Vec<Vec<u8>>) {
 
 #[test]
 fn a_worker_that_asks_for_everything_gets_no_byte_that_is_not_allowed() {
+    rootless!(UserNamespaces, Fuse);
     let dev = Dev::start_with(1, &["--no-gateway"]);
     let script = "
         mkdir -p ~/.ssh ~/private/deep ~/data ~/R/lib ~/hidden ../../outside large/deep
@@ -105,8 +106,9 @@ fn is_stored(dev: &Dev, word: &str) -> bool {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn all_chunks_see_the_same_bytes_while_client_leader_and_worker_are_killed() {
+    as_root!();
     let dev = Dev::start_with(2, &["--phase", "3", "--no-gateway"]);
     // Each directory is too far from the others to come with their answers.
     let script = r#"

@@ -1,8 +1,10 @@
 //! The errors that need no cluster.
 
+use std::fs::File;
+
 use insta::assert_snapshot;
 
-use crate::zg::transcript;
+use crate::zg::{command, transcript};
 
 #[test]
 fn a_near_miss_names_the_right_command() {
@@ -40,6 +42,8 @@ fn a_wrong_option_is_named_with_its_value() {
     let text = transcript(&[
         "submit --nonsense -- true",
         "submit --array 5-1 -- true",
+        "submit --array= -- true",
+        "submit --array -5-1 -- true",
         "submit --array 0-1099511627775 -- true",
         "submit --mem 4GB -- true",
         "submit --mem 4000 -- true",
@@ -71,4 +75,32 @@ fn a_dry_run_warns_of_likely_mistakes() {
         "-q run --dry-run --param x=1 -- sh -c {x}",
     ]);
     assert_snapshot!(text);
+}
+
+#[test]
+fn a_failed_write_is_an_error_on_standard_output_but_not_on_standard_error() {
+    let full = || {
+        File::options()
+            .write(true)
+            .open("/dev/full")
+            .expect("there is one")
+    };
+    let outcome = command("completions bash")
+        .stdout(full())
+        .output()
+        .expect("it starts");
+    assert_eq!(outcome.status.code(), Some(1));
+    assert!(
+        String::from_utf8_lossy(&outcome.stderr).contains("cannot print"),
+        "{outcome:?}"
+    );
+    let status = command("--cluster /nowhere status")
+        .stderr(full())
+        .status()
+        .expect("it starts");
+    assert_eq!(
+        status.code(),
+        Some(1),
+        "the exit code is that of the first error"
+    );
 }

@@ -1,8 +1,10 @@
 //! The short helps. The long ones of all commands are in doc/reference/commands.md.
 
+use std::os::unix::process::CommandExt;
+
 use insta::assert_snapshot;
 
-use crate::zg::transcript;
+use crate::zg::{command, transcript};
 
 #[test]
 fn zg() {
@@ -26,4 +28,26 @@ fn submit() {
 fn nouns() {
     let text = transcript(&["job -h", "file -h", "node -h", "task -h"]);
     assert_snapshot!(text);
+}
+
+#[test]
+fn every_role_is_a_command_of_zg_and_runs_under_its_own_name() {
+    for role in ["master", "loadbalancer", "storage", "worker", "gateway"] {
+        for option in ["-h", "--help", "-V", "--version"] {
+            let alone = command(option)
+                .arg0(format!("zg-{role}"))
+                .output()
+                .expect("it exists");
+            let inside = command(role).arg(option).output().expect("it exists");
+            assert!(
+                alone.status.success() && alone.stderr.is_empty(),
+                "{role} {option}: {alone:?}"
+            );
+            assert!(
+                String::from_utf8_lossy(&alone.stdout).contains(&format!("zg-{role} ")),
+                "{alone:?}"
+            );
+            assert_eq!(alone, inside);
+        }
+    }
 }

@@ -1,5 +1,6 @@
 //! Runs `zg` without a cluster, and without the settings of the person who runs the tests.
 
+use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::OnceLock;
 
@@ -17,13 +18,17 @@ pub const UNLISTED: [&str; 10] = [
     "gateway",
 ];
 
-/// Runs a command line whose words are separated by spaces, in a terminal of this width.
+/// A command line whose words are separated by spaces.
+pub fn command(line: &str) -> Command {
+    // Not even root can create a directory there.
+    let mut zg = xtask::isolated_command(env!("CARGO_BIN_EXE_zg"), Path::new("/proc/nonexistent"));
+    zg.args(line.split_whitespace());
+    zg
+}
+
+/// Runs a command line in a terminal of this width.
 pub fn run(line: &str, columns: u32) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_zg"))
-        .args(line.split_whitespace())
-        .env_clear()
-        .env("HOME", "/nonexistent")
-        .env("XDG_RUNTIME_DIR", "/nonexistent")
+    command(line)
         .env("COLUMNS", columns.to_string())
         .output()
         .expect("zg starts")

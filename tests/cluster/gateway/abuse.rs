@@ -44,59 +44,65 @@ fn response_to_a_large_body(http: &Http, line: &str, token: &str) -> String {
     String::from_utf8_lossy(&answer[9..]).into_owned()
 }
 
-#[test]
-fn large_bodies_and_silent_clients_do_not_block_other_clients() {
-    let dev = with_strict_gateway();
-    let http = Http::of(&dev);
-    for (line, token, status) in [
-        ("POST /api/v1/files", "wrong", "401"),
-        ("POST /api/v1/files", &http.token, "413"),
-        ("POST /api/v1/jobs", &http.token, "413"),
-        ("POST /task/", &http.token, "413"),
-    ] {
-        assert_eq!(
-            response_to_a_large_body(&http, line, token),
-            status,
-            "{line}"
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn large_bodies_and_silent_clients_do_not_block_other_clients() {
+        as_root!();
+        let dev = with_strict_gateway();
+        let http = Http::of(&dev);
+        for (line, token, status) in [
+            ("POST /api/v1/files", "wrong", "401"),
+            ("POST /api/v1/files", &http.token, "413"),
+            ("POST /api/v1/jobs", &http.token, "413"),
+            ("POST /task/", &http.token, "413"),
+        ] {
+            assert_eq!(
+                response_to_a_large_body(&http, line, token),
+                status,
+                "{line}"
+            );
+        }
+
+        let gateway = Http::process(&dev);
+        let limit = Rlimit {
+            current: Some(FILES_MAX),
+            maximum: Some(FILES_MAX),
+        };
+        prlimit(Pid::from_raw(gateway), Resource::Nofile, limit).expect("the limit can be lowered");
+
+        // A client that connected before the silent ones is still served.
+        let mut first = TcpStream::connect(&http.address).expect("it listens");
+        first
+            .write_all(b"POST /api/v1/files HTTP/1.1\r\n")
+            .expect("sent");
+        let silent: Vec<TcpStream> = (0..SILENT)
+            .filter_map(|_| TcpStream::connect(&http.address).ok())
+            .collect();
+        silent
+            .iter()
+            .for_each(|mut stream| drop(stream.write_all(b"GET / HTTP/1.1\r\nhost: ")));
+
+        let rest = format!(
+            "host: {}\r\nauthorization: Bearer {}\r\nconnection: close\r\ncontent-length: 3\r\n\r\nabc",
+            http.address, http.token
         );
+        first.write_all(rest.as_bytes()).expect("sent");
+        let mut answer = String::new();
+        first.read_to_string(&mut answer).expect("it answers");
+        assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
+
+        // The gateway eventually disconnects the silent clients, which makes room for new ones.
+        // `Http::get` would open a second connection, which may still be refused.
+        let token = format!("Bearer {}", http.token);
+        let status = || {
+            http.send("GET", "/api/v1/status", &[("authorization", &token)], b"")
+                .status
+        };
+        dev.wait_until("another client is served", || status() == 200);
+        assert_eq!(Http::process(&dev), gateway, "the gateway was restarted");
+        drop(silent);
     }
-
-    let gateway = Http::process(&dev);
-    let limit = Rlimit {
-        current: Some(FILES_MAX),
-        maximum: Some(FILES_MAX),
-    };
-    prlimit(Pid::from_raw(gateway), Resource::Nofile, limit).expect("the limit can be lowered");
-
-    // A client that connected before the silent ones is still served.
-    let mut first = TcpStream::connect(&http.address).expect("it listens");
-    first
-        .write_all(b"POST /api/v1/files HTTP/1.1\r\n")
-        .expect("sent");
-    let silent: Vec<TcpStream> = (0..SILENT)
-        .filter_map(|_| TcpStream::connect(&http.address).ok())
-        .collect();
-    silent
-        .iter()
-        .for_each(|mut stream| drop(stream.write_all(b"GET / HTTP/1.1\r\nhost: ")));
-
-    let rest = format!(
-        "host: {}\r\nauthorization: Bearer {}\r\nconnection: close\r\ncontent-length: 3\r\n\r\nabc",
-        http.address, http.token
-    );
-    first.write_all(rest.as_bytes()).expect("sent");
-    let mut answer = String::new();
-    first.read_to_string(&mut answer).expect("it answers");
-    assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
-
-    // The gateway eventually disconnects the silent clients, which makes room for new ones.
-    // `Http::get` would open a second connection, which may still be refused.
-    let token = format!("Bearer {}", http.token);
-    let status = || {
-        http.send("GET", "/api/v1/status", &[("authorization", &token)], b"")
-            .status
-    };
-    dev.wait_until("another client is served", || status() == 200);
-    assert_eq!(Http::process(&dev), gateway, "the gateway was restarted");
-    drop(silent);
 }

@@ -22,7 +22,9 @@ fn with_token(dev: &Dev, arguments: &[&str]) -> Http {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_token_allows_its_scope_until_it_is_revoked_or_expires() {
+    as_root!();
     let dev = Dev::with_gateway(1);
     let (reader, writer) = (with_token(&dev, &["read"]), with_token(&dev, &["write"]));
     let document = reader.get("/openapi.json").json();
@@ -100,57 +102,8 @@ fn a_token_allows_its_scope_until_it_is_revoked_or_expires() {
 }
 
 #[test]
-fn status_is_answered_while_storage_is_silent() {
-    let dev = Dev::with_gateway(1);
-    let http = Http::of(&dev);
-    let job = dev.submit(&[
-        "--array",
-        "1-3",
-        "--",
-        "sh",
-        "-c",
-        "echo $ZG_CHUNK > $ZG_OUTPUT_DIR/said",
-    ]);
-    dev.wait(&job);
-    let outputs = || -> Vec<Value> {
-        let chunks = http.get(&format!("/api/v1/jobs/{job}/chunks")).json();
-        chunks
-            .as_array()
-            .unwrap_or_else(|| panic!("{chunks}"))
-            .iter()
-            .map(|chunk| chunk["outputs"].clone())
-            .collect()
-    };
-    let are_listed = || outputs().iter().all(|outputs| outputs[0]["name"] == "said");
-    assert!(are_listed(), "{:?}", outputs());
-
-    dev.signal("storage1", libc::SIGSTOP);
-    std::thread::scope(|scope| {
-        // Send more requests than the gateway has connections to the masters.
-        let waiting: Vec<_> = (0..12).map(|_| scope.spawn(outputs)).collect();
-        std::thread::sleep(Duration::from_millis(500));
-
-        for _ in 0..10 {
-            assert_eq!(http.get("/api/v1/status").status, 200);
-        }
-        assert!(
-            waiting.iter().all(|request| !request.is_finished()),
-            "the status has waited for a request that needs storage"
-        );
-
-        for answer in waiting {
-            assert_eq!(
-                answer.join().expect("it was answered"),
-                [json!(null), json!(null), json!(null)]
-            );
-        }
-    });
-    dev.signal("storage1", libc::SIGCONT);
-    dev.wait_until("the outputs are listed again", are_listed);
-}
-
-#[test]
 fn requests_without_a_token_or_from_another_origin_are_refused() {
+    rootless!();
     let dev = Dev::with_gateway(1);
     let http = Http::of(&dev);
     let before = dev.list(&["job", "list", "--all"], "jobs").len();
@@ -240,6 +193,7 @@ fn sign_in(http: &Http, cookie: &str) -> String {
 
 #[test]
 fn signing_out_ends_that_session_for_good_and_no_other() {
+    rootless!();
     let dev = Dev::with_gateway(1);
     let http = Http::of_new_user(&dev, "ann");
     let status =
@@ -266,4 +220,60 @@ fn signing_out_ends_that_session_for_good_and_no_other() {
     let again = sign_in(&http, &first);
     assert_eq!(status("GET", "/api/v1/jobs", &again), 200);
     assert_eq!(reads(), [401, 401, 200]);
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn status_is_answered_while_storage_is_silent() {
+        as_root!();
+        let dev = Dev::with_gateway(1);
+        let http = Http::of(&dev);
+        let job = dev.submit(&[
+            "--array",
+            "1-3",
+            "--",
+            "sh",
+            "-c",
+            "echo $ZG_CHUNK > $ZG_OUTPUT_DIR/said",
+        ]);
+        dev.wait(&job);
+        let outputs = || -> Vec<Value> {
+            let chunks = http.get(&format!("/api/v1/jobs/{job}/chunks")).json();
+            chunks
+                .as_array()
+                .unwrap_or_else(|| panic!("{chunks}"))
+                .iter()
+                .map(|chunk| chunk["outputs"].clone())
+                .collect()
+        };
+        let are_listed = || outputs().iter().all(|outputs| outputs[0]["name"] == "said");
+        assert!(are_listed(), "{:?}", outputs());
+
+        dev.signal("storage1", libc::SIGSTOP);
+        std::thread::scope(|scope| {
+            // Send more requests than the gateway has connections to the masters.
+            let waiting: Vec<_> = (0..12).map(|_| scope.spawn(outputs)).collect();
+            std::thread::sleep(Duration::from_millis(500));
+
+            for _ in 0..10 {
+                assert_eq!(http.get("/api/v1/status").status, 200);
+            }
+            assert!(
+                waiting.iter().all(|request| !request.is_finished()),
+                "the status has waited for a request that needs storage"
+            );
+
+            for answer in waiting {
+                assert_eq!(
+                    answer.join().expect("it was answered"),
+                    [json!(null), json!(null), json!(null)]
+                );
+            }
+        });
+        dev.signal("storage1", libc::SIGCONT);
+        dev.wait_until("the outputs are listed again", are_listed);
+    }
 }

@@ -5,7 +5,9 @@ use serde_json::{Value, json};
 use crate::support::{Dev, Http, curl};
 
 #[test]
+#[ignore = "ci"]
 fn an_upload_is_checked_against_its_id_and_a_form_is_refused() {
+    rootless!(Program("curl"));
     let dev = Dev::with_gateway(1);
     let http = Http::of(&dev);
     let put = http.ask("POST", "/api/v1/files", b"what is told\n");
@@ -43,6 +45,7 @@ fn an_upload_is_checked_against_its_id_and_a_form_is_refused() {
 
 #[test]
 fn a_job_is_submitted_followed_and_read_through_the_api() {
+    rootless!();
     let dev = Dev::with_gateway(1);
     let http = Http::of(&dev);
     let file = http.ask("POST", "/api/v1/files", b"what is told\n").json()["id"].clone();
@@ -166,13 +169,15 @@ fn a_job_is_submitted_followed_and_read_through_the_api() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_job_is_held_released_and_canceled() {
+    rootless!();
     let dev = Dev::with_gateway(1);
     let http = Http::of(&dev);
     let long = http
         .post(
             "/api/v1/jobs",
-            &json!({ "command": ["sleep", "60"], "hold": true }),
+            &json!({ "command": ["sleep", "1000"], "hold": true }),
         )
         .json();
 
@@ -194,6 +199,7 @@ fn a_job_is_held_released_and_canceled() {
 
 #[test]
 fn malformed_requests_are_refused_with_a_code() {
+    rootless!();
     let dev = Dev::with_gateway(1);
     let http = Http::of(&dev);
     let jobs = "/api/v1/jobs";

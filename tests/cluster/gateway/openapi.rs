@@ -4,6 +4,7 @@ use crate::support::{Dev, Http, check_all_lists};
 
 #[test]
 fn all_lists_match_the_openapi_document() {
+    rootless!();
     let dev = Dev::with_gateway(1);
     Http::of_new_user(&dev, "ann");
     dev.write("input", "data");
@@ -17,6 +18,7 @@ fn all_lists_match_the_openapi_document() {
 
 #[test]
 fn every_option_of_a_job_is_a_field_of_its_request() {
+    rootless!();
     let dev = Dev::with_gateway(1);
 
     // These options have no field of the same name: `agreement` needs a signed command, `put` is a

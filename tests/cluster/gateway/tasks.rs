@@ -5,11 +5,12 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::support::{Dev, Http, an_image, check_all_lists, run};
+use crate::support::{Dev, Http, an_image, check_all_lists, command, run};
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn an_image_is_registered_run_and_stopped_through_the_task_api() {
+    as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = Dev::with_gateway(1);
     let http = Http::of(&dev);
     assert_eq!(
@@ -80,7 +81,7 @@ fn an_image_is_registered_run_and_stopped_through_the_task_api() {
     );
 
     // E-59: CANCEL has no effect on a run that has started; only KILL ends it.
-    http.post("/task/1/", &json!({ "command": ["sleep", "60"] }));
+    http.post("/task/1/", &json!({ "command": ["sleep", "1000"] }));
     http.wait("/result/3/", |result| result["counts"]["RUNNING"] == 1);
     assert_eq!(
         http.post("/result/3/", &json!({ "operation": "CANCEL" }))
@@ -219,8 +220,9 @@ fn expect_invalid_requests_refused(http: &Http, repository: &str) {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn the_owner_of_a_task_refreshes_and_removes_it_and_others_see_its_runs() {
+    as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = Dev::with_gateway(1);
     let (ann, bob) = (
         Http::of_new_user(&dev, "ann"),
@@ -292,7 +294,7 @@ fn the_owner_of_a_task_refreshes_and_removes_it_and_others_see_its_runs() {
     let runs = bob.get(&format!("/result/?task_id={id}")).json();
     assert_eq!(runs[2]["command"], json!(["echo", "none"]), "{runs}");
 
-    let long = start(json!({ "command": ["sleep", "60"] }));
+    let long = start(json!({ "command": ["sleep", "1000"] }));
     bob.wait(&long, |result| result["status"] == "RUNNING");
     assert_eq!(
         bob.get(&format!("/result/?task_id={id}"))
@@ -315,7 +317,9 @@ fn the_owner_of_a_task_refreshes_and_removes_it_and_others_see_its_runs() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn the_sample_script_succeeds_only_if_every_run_does() {
+    as_root!(Program("curl"));
     let dev = Dev::with_gateway(1);
     let http = Http::of(&dev);
     for (line, code, status) in [
@@ -323,7 +327,7 @@ fn the_sample_script_succeeds_only_if_every_run_does() {
         ("[ $ZG_CHUNK != 3 ]", 1, "ERROR"),
     ] {
         dev.write(status, format!("#!/bin/sh\n{line}\n"));
-        let mut sample = Command::new(concat!(
+        let mut sample = command(concat!(
             env!("CARGO_MANIFEST_DIR"),
             "/../../actors/sample_submit.sh"
         ));

@@ -7,7 +7,9 @@ use serde_json::Value;
 use crate::support::{Dev, Http, Process, curl, free_port, until};
 
 #[test]
+#[ignore = "ci"]
 fn other_machines_are_served_over_tls_and_an_interrupted_upload_resumes() {
+    as_root!(Program("curl"), Program("openssl"));
     let dev = Dev::with_gateway(1);
     let token = Http::of(&dev).token;
     let port = free_port();
@@ -52,7 +54,7 @@ fn other_machines_are_served_over_tls_and_an_interrupted_upload_resumes() {
     };
 
     let is_ready = || ask("/readyz", &[]).filter(|(status, _)| *status == 200);
-    assert!(until(is_ready).is_some());
+    until("the gateway is ready", is_ready);
     assert_eq!(
         ask("/api/v1/jobs", &[]).map(|(status, _)| status),
         Some(200)
@@ -112,7 +114,7 @@ fn other_machines_are_served_over_tls_and_an_interrupted_upload_resumes() {
 
     drop(gateway);
     let _gateway = start();
-    assert!(until(is_ready).is_some());
+    until("the gateway is ready", is_ready);
     let here = asked().map(received).expect("it answers");
     assert!(0 < here && here < whole.len() as u64, "{here}");
     let (status, stored) = ask(

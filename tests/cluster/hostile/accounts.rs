@@ -7,8 +7,9 @@ use super::{SECRET, json, with_attacker, with_attacker_and};
 use crate::support::{an_image, connect};
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_huge_file_delays_no_other_account() {
+    as_root!();
     let dev = with_attacker();
     let job = dev
         .zg_as(
@@ -29,8 +30,9 @@ fn a_huge_file_delays_no_other_account() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn nothing_passes_from_one_account_to_the_next_in_a_slot() {
+    as_root!(Program("/usr/bin/python3"));
     let dev = with_attacker();
 
     // Both slots at once. 248 and 250 are add_key and keyctl, and -3 is the session's keyring.
@@ -90,8 +92,9 @@ fn nothing_passes_from_one_account_to_the_next_in_a_slot() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn fetched_results_stay_in_their_directory() {
+    as_root!();
     let dev = with_attacker();
     dev.zg_as(
         "mal",
@@ -129,8 +132,9 @@ fn fetched_results_stay_in_their_directory() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_tree_shows_no_file_of_another_account() {
+    as_root!();
     let dev = with_attacker();
     fs::create_dir(dev.folder().join("private")).expect("made");
     dev.write("private/large", SECRET.repeat(400_000));
@@ -172,6 +176,7 @@ fn a_tree_shows_no_file_of_another_account() {
 
 #[test]
 fn each_account_has_its_own_name_and_pin_for_a_file() {
+    rootless!();
     let dev = with_attacker();
     dev.write("hers", "the same");
     dev.write("his", "the same");
@@ -196,8 +201,9 @@ fn each_account_has_its_own_name_and_pin_for_a_file() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn the_parameters_of_a_task_run_are_private() {
+    as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = with_attacker_and(&[]);
     an_image(dev.folder(), "task", r#"{"Env":["PATH=/bin"]}"#, &[]);
     let image = format!(

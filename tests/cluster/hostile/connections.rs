@@ -56,7 +56,9 @@ fn flood(master: &NodeRecord, certificate: Certificate, stop: &Receiver<()>) {
 }
 
 #[test]
+#[ignore = "ci"]
 fn the_connections_of_one_account_lock_nobody_out_of_a_master() {
+    as_root!();
     let dev = with_attacker();
     let token = dev.zg_as("mal", &["token", "add", "read"]);
     let token = client::key::parse(token.expect_success().text().trim()).expect("a key");
@@ -87,7 +89,9 @@ fn the_connections_of_one_account_lock_nobody_out_of_a_master() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn silent_connections_lock_nobody_out_of_a_gateway_and_are_closed() {
+    as_root!();
     let dev = Dev::with_gateway(1);
     let http = Http::of(&dev);
     limit_files(Http::process(&dev));
@@ -118,7 +122,9 @@ fn silent_connections_lock_nobody_out_of_a_gateway_and_are_closed() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn more_tokens_give_an_account_no_more_of_a_gateway() {
+    as_root!();
     let dev = Dev::with_gateway(1);
     let mal = Http::of_new_user(&dev, "mal");
     let mut streams = Vec::new();

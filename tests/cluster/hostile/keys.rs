@@ -29,7 +29,9 @@ fn with_token(dev: &Dev, name: &'static str, token: &str) -> &'static str {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_worker_has_no_rights_of_an_operator() {
+    as_root!();
     let dev = with_attacker();
     dev.zg(&["invite", "worker"]).expect_success();
     let dir = dev.folder().join("stranger");
@@ -113,7 +115,7 @@ fn request_file(
         ..wire::FileRequest::DEFAULT
     }
     .frame(own, b"");
-    let answer = until(|| {
+    let answer = until("the storage node answers", || {
         let _ = endpoint.send(peer, request.clone());
         let mut answer = None;
         endpoint.wait(Some(
@@ -123,7 +125,7 @@ fn request_file(
         answer
     });
 
-    match wire::ToClient::decode(&answer.expect("it answers")).expect("a message") {
+    match wire::ToClient::decode(&answer).expect("a message") {
         wire::ToClient::Error(error, _) => wire::ErrorCode::from_number(error.code),
         _ => None,
     }
@@ -131,6 +133,7 @@ fn request_file(
 
 #[test]
 fn a_revoked_key_takes_its_tokens_and_invitations_with_it() {
+    rootless!();
     let dev = with_attacker();
     let invite = |who: &str, name: &str| {
         dev.zg_as(who, &["key", "add"]).expect_success();
@@ -190,6 +193,7 @@ fn a_revoked_key_takes_its_tokens_and_invitations_with_it() {
     );
     assert!(
         !dev.zg(&["--json", "user", "list"])
+            .expect_success()
             .text()
             .contains("invitation\""),
         "the invitation is gone"

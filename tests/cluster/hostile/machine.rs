@@ -56,8 +56,9 @@ fn has_secret(path: &Path) -> bool {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_folder_opens_no_directory_and_changes_nothing_on_the_machine() {
+    as_root!();
     let dev = with_attacker();
     let machine = Machine::new();
     let top = machine.0.path().display().to_string();
@@ -157,8 +158,13 @@ fn tricks(machine: &Machine) -> [(&'static str, String); 5] {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn no_option_makes_root_open_a_path_of_the_user() {
+    as_root!(
+        Program("crun"),
+        Program("/bin/busybox"),
+        Program("/usr/bin/python3")
+    );
     let dev = with_attacker();
     let machine = Machine::new();
     let marker = machine.marker();
@@ -258,8 +264,9 @@ fn no_option_makes_root_open_a_path_of_the_user() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_directory_that_only_root_may_enter_stays_closed() {
+    as_root!();
     let dev = with_attacker();
     let machine = Machine::new();
     let home = machine.home("home");
@@ -298,8 +305,9 @@ fn a_directory_that_only_root_may_enter_stays_closed() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn the_streams_of_a_container_are_written_as_its_user() {
+    as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = with_attacker();
     let machine = Machine::new();
     let file = format!("{}/program", machine.home("home"));
@@ -329,8 +337,9 @@ fn the_streams_of_a_container_are_written_as_its_user() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_script_finds_no_interpreter_outside_its_sandbox() {
+    as_root!();
     let dev = with_attacker();
     for number in 3..24 {
         dev.write(
@@ -346,8 +355,9 @@ fn a_script_finds_no_interpreter_outside_its_sandbox() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_worker_that_cannot_change_its_user_serves_one_account() {
+    as_root!();
     let dev = with_attacker();
     let machine = Machine::new();
     let home = machine.home("home");
@@ -358,17 +368,14 @@ fn a_worker_that_cannot_change_its_user_serves_one_account() {
     dev.zg(&["node", "drain", "worker1"]).expect_success();
 
     let start = |options: &[&str]| {
-        let mut command = Command::new(&worker);
+        let mut command = xtask::isolated_command(&worker, Path::new(&home));
         command
             .args(["--dir", &home])
             .args(options)
             .env("ZG_JOIN", &invitation)
             .env("HOME", &home);
         Process::of(
-            command
-                .env_remove("XDG_RUNTIME_DIR")
-                .uid(NOBODY)
-                .gid(NOBODY),
+            command.uid(NOBODY).gid(NOBODY),
             &dev.cluster.join("own.log"),
         )
     };

@@ -100,7 +100,7 @@ impl<'a> Hunt<'a> {
             worker_directory.display()
         );
         self.canaries
-            .push(until(|| first_match(&written)).expect("it runs"));
+            .push(until("it runs", || first_match(&written)));
 
         // Inputs are mounted, or else written to the disk.
         let input = format!(
@@ -318,26 +318,30 @@ fn hunt_on_root_worker(job_file: impl Fn(&Hunt<'_>) -> Value) {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn no_change_of_the_files_of_chunks_reveals_a_canary() {
+    as_root!(Program("crun"), Program("/bin/busybox"), Program("cc"));
     hunt_on_root_worker(|hunt| hunt.job_file(WITH_CHUNK_FILES));
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn no_change_of_a_folder_reveals_a_canary() {
+    as_root!(Program("crun"), Program("/bin/busybox"), Program("cc"));
     hunt_on_root_worker(|hunt| hunt.job_file(WITH_FOLDER));
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn no_change_of_a_view_reveals_a_canary() {
+    as_root!(Program("crun"), Program("/bin/busybox"), Program("cc"));
     hunt_on_root_worker(|hunt| hunt.job_file(WITH_VIEW));
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn no_change_of_a_job_with_an_image_reveals_a_canary() {
+    as_root!(Program("crun"), Program("/bin/busybox"), Program("cc"));
     hunt_on_root_worker(|hunt| {
         let mut file = hunt.job_file(WITH_IMAGE);
         file["places"]["folder"] = Value::Null;
@@ -347,14 +351,16 @@ fn no_change_of_a_job_with_an_image_reveals_a_canary() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn no_path_of_the_machine_reveals_a_canary() {
+    as_root!(Program("crun"), Program("/bin/busybox"), Program("cc"));
     hunt_on_root_worker(|hunt| hunt.job_file_with_host_paths());
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn no_changed_job_reveals_a_canary_of_a_seller() {
+    as_root!(Program("crun"), Program("/bin/busybox"), Program("cc"));
     add_canary_key();
     let dev = with_attacker();
     shell(&dev, "add bob").expect_success();
@@ -383,13 +389,10 @@ fn worker_without_root(dev: &Dev, home: &Path) -> (Process, PathBuf) {
     let invitation = fs::read_to_string(dev.folder().join("worker.invitation")).expect("written");
 
     let directory = home.join("worker");
-    let mut command = Command::new(program);
+    let mut command = xtask::isolated_command(program, home);
     command.args(["--name", "own", "--dir"]).arg(&directory);
     command.env("ZG_JOIN", invitation).env("HOME", home);
-    command
-        .env_remove("XDG_RUNTIME_DIR")
-        .uid(NOBODY)
-        .gid(NOBODY);
+    command.uid(NOBODY).gid(NOBODY);
 
     let worker = Process::of(&mut command, &dev.cluster.join("own.log"));
     dev.wait_until("it has joined", || {
@@ -399,8 +402,14 @@ fn worker_without_root(dev: &Dev, home: &Path) -> (Process, PathBuf) {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn no_changed_job_reveals_a_canary_on_a_worker_without_root() {
+    as_root!(
+        UserNamespaces,
+        Program("crun"),
+        Program("/bin/busybox"),
+        Program("cc")
+    );
     add_canary_key();
     let dev = with_attacker();
     let home = open_directory_in("/var/lib");
@@ -415,8 +424,9 @@ fn no_changed_job_reveals_a_canary_on_a_worker_without_root() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "ci"]
 fn a_worker_without_root_cannot_be_sold() {
+    as_root!(UserNamespaces);
     let dev = with_attacker();
     let home = open_directory_in("/var/lib");
     let _worker = worker_without_root(&dev, home.path());

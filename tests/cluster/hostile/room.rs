@@ -33,6 +33,7 @@ fn stored_mib(dev: &Dev) -> usize {
 
 #[test]
 fn uploads_beyond_the_limit_never_reach_the_disk() {
+    rootless!();
     let dev = with_attacker();
     limit(&dev);
 
@@ -58,7 +59,9 @@ fn uploads_beyond_the_limit_never_reach_the_disk() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn what_was_stored_of_a_refused_folder_can_be_deleted_to_make_room() {
+    as_root!();
     let dev = with_attacker();
     limit(&dev);
     fs::create_dir(dev.folder().join("folder")).expect("made");
@@ -79,7 +82,9 @@ fn what_was_stored_of_a_refused_folder_can_be_deleted_to_make_room() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn uploads_through_a_gateway_stay_within_the_limit() {
+    as_root!();
     let dev = Dev::with_gateway(1);
     let http = Http::of_new_user(&dev, "mal");
     limit(&dev);

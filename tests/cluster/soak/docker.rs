@@ -9,7 +9,7 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use crate::containers::{expect_images_run, use_docker};
-use crate::support::{Dev, command_lines, isolate_network, signal, until};
+use crate::support::{Dev, command_lines, signal, until, wait_until};
 
 /// A Docker Engine. Dropping it stops the daemon and all of its containers.
 struct Engine {
@@ -20,7 +20,6 @@ struct Engine {
 
 impl Engine {
     fn start() -> Self {
-        isolate_network();
         let folder = tempfile::tempdir().expect("a folder");
         let engine = Self {
             daemon: Self::daemon(folder.path()),
@@ -61,11 +60,7 @@ impl Engine {
     }
 
     fn wait(&self) {
-        assert!(
-            until(|| self.docker(&["version"])).is_some(),
-            "{}",
-            fs::read_to_string(self.socket.with_file_name("log")).unwrap_or_default()
-        );
+        until("dockerd answers", || self.docker(&["version"]));
     }
 
     fn end(&mut self, number: i32) {
@@ -133,12 +128,13 @@ impl Engine {
                 container,
             ))
         };
-        until(find).expect("a container runs")
+        until("a container runs", find)
     }
 
     fn expect_containers(&self, count: usize) {
-        let found = until(|| (self.containers().len() == count).then_some(()));
-        assert!(found.is_some(), "{count} expected: {:?}", self.containers());
+        wait_until(&format!("there are {count} containers"), || {
+            self.containers().len() == count
+        });
     }
 }
 
@@ -151,6 +147,11 @@ impl Drop for Engine {
 #[test]
 #[ignore = "soak"]
 fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_or_its_worker() {
+    as_root!(
+        Program("dockerd"),
+        Program("docker"),
+        Program("/bin/busybox")
+    );
     let mut engine = Engine::start();
     let dev = Dev::start(1);
     use_docker(&dev, "worker1", &engine.socket);

@@ -13,6 +13,7 @@ use crate::support::{Dev, Http, Process, ZG, free_port, run};
 #[test]
 #[ignore = "soak"]
 fn a_proxy_serves_the_gateway_below_a_path() {
+    as_root!(Program("/usr/sbin/nginx"));
     let dev = Dev::with_gateway(1);
     let inner = free_port();
     let outer = inner + 1;
@@ -126,6 +127,7 @@ fn a_proxy_serves_the_gateway_below_a_path() {
 #[test]
 #[ignore = "soak"]
 fn alerts_fire_when_they_should() {
+    xtask::needs!(Program("promtool"));
     let promtool = |arguments: &[&str]| {
         let done = Command::new("promtool")
             .args(arguments)
@@ -158,6 +160,7 @@ fn utf8(bytes: &[u8]) -> String {
 #[test]
 #[ignore = "soak"]
 fn the_api_matches_its_openapi_document() {
+    as_root!();
     let dev = with_strict_gateway();
     let http = Http::of(&dev);
     // `schemathesis.toml` refers to this file by its id, and to this job as `last`.

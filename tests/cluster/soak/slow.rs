@@ -11,12 +11,14 @@ use crate::verdicts::{signal_all, stop_storage, stream};
 #[test]
 #[ignore = "soak"]
 fn fifty_times_a_worker_whose_processes_all_get_sigterm_returns_its_chunks() {
+    as_root!();
     signal_all(&Dev::start(1), 50);
 }
 
 #[test]
 #[ignore = "soak"]
 fn five_minutes_without_storage_fail_nothing() {
+    as_root!();
     stop_storage(
         &Dev::start_with(1, &["--no-borrow"]),
         Duration::from_secs(300),
@@ -26,12 +28,14 @@ fn five_minutes_without_storage_fail_nothing() {
 #[test]
 #[ignore = "soak"]
 fn ten_times_the_disk_of_a_worker_streams_through_a_job() {
+    as_root!();
     stream(113, 2_250);
 }
 
 #[test]
 #[ignore = "soak"]
 fn a_sparse_file_of_15_terabytes_costs_its_slot_a_minute_beyond_the_time_limit() {
+    as_root!();
     let dev = Dev::start(1);
     let job = dev.submit(&[
         "--time-limit",
@@ -62,6 +66,7 @@ fn a_sparse_file_of_15_terabytes_costs_its_slot_a_minute_beyond_the_time_limit()
 #[test]
 #[ignore = "soak"]
 fn two_hundred_chunks_of_four_mebibytes_go_to_their_data() {
+    as_root!();
     let size = ArraySize {
         chunks: 200,
         length: 4 << 20,

@@ -1,17 +1,20 @@
 //! Runs `zg` and other programs, and checks their output.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use super::wait::{SOON, until_within};
+use serde_json::Value;
 
+use super::disk::short_folder;
+use super::machine::Machine;
+use super::wait::{LAST_COMMAND, SOON, time_out, until_within};
+
+/// The program that cargo has built. Tests run copies of it.
 pub const ZG: &str = env!("CARGO_BIN_EXE_zg");
-
-/// Jobs get this variable, so it must not lead to the programs of the person who runs the tests.
-pub const PATH: &str = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin";
 
 /// Exit code and output of a command.
 #[derive(Debug)]
@@ -27,7 +30,18 @@ impl CommandOutput {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
 
+    /// The list with this name in the output of `--json`, or `None` if the command has failed.
+    pub fn list(&self, name: &str) -> Option<Vec<Value>> {
+        if self.code != Some(0) {
+            return None;
+        }
+
+        let answer: Value = serde_json::from_slice(&self.stdout).expect("it is JSON");
+        Some(answer[name].as_array().expect("a list").clone())
+    }
+
     /// Asserts that the command failed with `code` and that its error contains all of `words`.
+    #[track_caller]
     pub fn expect_error(&self, code: i32, words: &[&str]) {
         assert_eq!(self.code, Some(code), "{self:?}");
         for word in words {
@@ -38,40 +52,30 @@ impl CommandOutput {
         }
     }
 
+    #[track_caller]
     pub fn expect_success(self) -> Self {
         assert_eq!(self.code, Some(0), "{}", self.stderr);
         self
     }
 }
 
-/// Returns a `zg` command that finds neither a cluster nor the settings of the person who runs the
-/// tests.
+/// A command that has `zg` in its `PATH`, and finds no cluster.
+pub fn command(program: impl AsRef<OsStr>) -> Command {
+    Machine::of_test().command(program)
+}
+
 pub fn zg(arguments: &[&str]) -> Command {
-    let mut command = Command::new(ZG);
-    command
-        .args(arguments)
-        .stdin(Stdio::null())
-        .env_remove("ZG_CLUSTER");
-    command
-        .env("XDG_RUNTIME_DIR", "/nonexistent")
-        .env("HOME", "/nonexistent")
-        .env("NO_COLOR", "1");
-    command.env("PATH", PATH);
+    let mut command = command(Machine::of_test().zg());
+    command.args(arguments);
     command
 }
 
 /// The program of a role, such as `zg-worker`. It is `zg` under that name, because cargo builds no
 /// other program for these tests.
 pub fn role_command(name: &str) -> Command {
-    let mut command = Command::new(ZG);
+    let mut command = zg(&[]);
     command.arg0(name);
     command
-}
-
-/// `PATH` with the directory of `zg` in front.
-pub fn path_with_zg() -> String {
-    let programs = Path::new(ZG).parent().expect("it is in a directory");
-    format!("{}:{PATH}", programs.display())
 }
 
 /// Copies a program in another process. If this one wrote the file, the child of another test could
@@ -82,7 +86,7 @@ pub fn copy_program(from: impl AsRef<Path>, to: impl AsRef<Path>) {
 
 /// Runs a command to completion. Kills it and panics if it takes longer than three times `SOON`.
 pub fn run(command: &mut Command) -> CommandOutput {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = short_folder();
     let path = |name: &str| folder.path().join(name);
     let file = |name: &str| File::create(path(name)).expect("a file");
     let mut child = command
@@ -96,11 +100,19 @@ pub fn run(command: &mut Command) -> CommandOutput {
     let Some(status) = status else {
         child.kill().expect("it runs");
         child.wait().expect("it is ours");
-        panic!("{command:?} does not end: {stderr}");
+        time_out(&format!("{command:?} ends: {stderr}"));
     };
-    CommandOutput {
+
+    let output = CommandOutput {
         code: status.code().or(status.signal().map(|signal| 128 + signal)),
         stdout: fs::read(path("out")).expect("it was written"),
         stderr,
-    }
+    };
+    let words: Vec<_> = command.get_args().collect();
+    LAST_COMMAND.set(format!(
+        "{words:?} ({status})\n{:.4000}{}",
+        output.text(),
+        output.stderr
+    ));
+    output
 }

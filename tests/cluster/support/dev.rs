@@ -1,18 +1,20 @@
 //! A cluster started by `zg dev`, and the commands that tests run against it.
 
 use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 
 use serde_json::Value;
 use xtask::DevProcess;
 
-use super::command::{CommandOutput, ZG, run, zg};
+use super::command::{CommandOutput, run};
 use super::disk::{Folder, SmallDisk, short_folder, with_own_scratch};
-use super::network::isolate_network;
+use super::machine::Machine;
 use super::processes::{mounts_of, signal};
-use super::wait::{SOON, until};
+use super::wait::{SOON, time_out, until, wait_until};
 
 /// A running cluster. Dropping it stops the cluster, and checks that it ends cleanly.
 pub struct Dev {
@@ -22,6 +24,7 @@ pub struct Dev {
     folder: Folder,
     /// The cluster directory.
     pub cluster: PathBuf,
+    pub(super) machine: Arc<Machine>,
 }
 
 impl Dev {
@@ -58,13 +61,24 @@ impl Dev {
 
     /// Starts a cluster in `folder/cluster`, or restarts the one that is there.
     pub fn start_in(folder: Folder, workers: u32, arguments: &[&str]) -> Dev {
-        isolate_network();
+        let machine = Machine::of_test();
 
-        // The folder is the project of all jobs, and these name its path.
-        fs::write(folder.path().join(".zgignore"), "/*.log\n/ziggurat\n").expect("written");
+        let users: Vec<&str> = arguments
+            .windows(2)
+            .filter(|pair| pair[0] == "--user")
+            .map(|pair| pair[1])
+            .collect();
+
+        // The folder is the project of all jobs. These files name its path, which a worker without
+        // a sandbox refuses.
+        let mut ignored = String::from("/*.log\n/*.invitation\n/ziggurat\n");
+        for name in &users {
+            ignored += &format!("/{name}\n");
+        }
+        fs::write(folder.path().join(".zgignore"), ignored).expect("written");
 
         let cluster = folder.path().join("cluster");
-        let mut command = Command::new(ZG);
+        let mut command = machine.command(machine.zg());
         command
             .args(["dev", "--workers", &workers.to_string(), "--dir"])
             .arg(&cluster)
@@ -81,17 +95,22 @@ impl Dev {
             process: None,
             folder,
             cluster,
+            machine,
         };
-        let process = DevProcess::start(&mut command).expect("the cluster starts");
+        let process = DevProcess::start(&mut command).unwrap_or_else(|error| {
+            let log = fs::read_to_string(dev.folder().join("dev.log")).expect("a log");
+            if error.kind() == ErrorKind::TimedOut || log.contains("the cluster is not ready") {
+                time_out("the cluster is ready");
+            }
+            panic!("the cluster does not start: {error}");
+        });
 
         // `zg dev` creates the accounts after the cluster is ready.
-        for pair in arguments.windows(2) {
-            if let ["--user", name] = pair {
-                let login = process
-                    .printed_after(&format!("user {name}: zg --cluster "))
-                    .expect("the account exists");
-                symlink(login, dev.folder().join(name)).expect("linked");
-            }
+        for name in users {
+            let login = process
+                .printed_after(&format!("user {name}: zg --cluster "))
+                .expect("the account exists");
+            symlink(login, dev.folder().join(name)).expect("linked");
         }
 
         dev.cluster = process.dir().to_owned();
@@ -112,8 +131,9 @@ impl Dev {
 
     /// A `zg` command for this cluster.
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = zg(arguments);
+        let mut command = self.machine.command(self.machine.zg());
         command
+            .args(arguments)
             .env("ZG_CLUSTER", &self.cluster)
             .current_dir(self.folder());
         command
@@ -202,6 +222,9 @@ impl Dev {
             &timeout,
             "--ignore-failures",
         ]);
+        if output.code == Some(124) {
+            time_out(&format!("job {job} ends: {}", self.job(job)));
+        }
         assert_eq!(output.code, Some(0), "{}\n{}", output.stderr, self.job(job),);
         self.job(job)
     }
@@ -236,7 +259,7 @@ impl Dev {
                 .as_str()
                 .map(str::to_owned)
         };
-        until(find).unwrap_or_else(|| panic!("no node has {field} = {value}"))
+        until(&format!("a node has {field} = {value}"), find)
     }
 
     /// The process id of a node.
@@ -272,11 +295,10 @@ impl Dev {
         self.wait_until(&format!("{names:?} are restarted"), || {
             // The masters may be among them, so the query may fail.
             let output = self.zg(&["--json", "node", "list"]);
-            let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-            let now = answer["nodes"]
-                .as_array()
-                .map(|nodes| pids(nodes))
-                .unwrap_or_default();
+            let Some(nodes) = output.list("nodes") else {
+                return false;
+            };
+            let now = pids(&nodes);
             now.len() == names.len() && now.iter().all(|pid| !before.contains(pid))
         });
     }
@@ -291,12 +313,10 @@ impl Dev {
         self.restart(names);
     }
 
-    /// Waits until `is_true` returns true. `what` completes the sentence "waited too long until".
-    pub fn wait_until(&self, what: &str, mut is_true: impl FnMut() -> bool) {
-        assert!(
-            until(|| is_true().then_some(())).is_some(),
-            "waited too long until {what}",
-        );
+    /// Waits for a state of this cluster.
+    #[track_caller]
+    pub fn wait_until(&self, what: &str, is_true: impl FnMut() -> bool) {
+        wait_until(what, is_true);
     }
 
     /// Kills `zg dev` itself, and nothing else.

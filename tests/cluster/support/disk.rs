@@ -18,6 +18,13 @@ impl Folder {
     }
 }
 
+impl Drop for Folder {
+    fn drop(&mut self) {
+        // Overlays and jobs leave directories without permissions, which `TempDir` cannot remove.
+        let _ = node::remove::remove_tree(&self.path);
+    }
+}
+
 /// A folder whose path is short enough for the addresses of local sockets.
 pub fn short_folder() -> Folder {
     let mut builder = tempfile::Builder::new();

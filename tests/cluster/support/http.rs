@@ -2,15 +2,16 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
+
 use std::sync::OnceLock;
 
 use serde_json::Value;
 
+use super::command::command;
 use super::dev::Dev;
 use super::openapi::check_response;
 use super::processes::processes_of;
-use super::wait::until;
+use super::wait::{until, wait_until};
 
 /// The OpenAPI document. Its paths and schemas are the same for all gateways.
 static DOCUMENT: OnceLock<Value> = OnceLock::new();
@@ -70,7 +71,7 @@ impl Http {
         });
         let token = token.trim().to_owned();
         let http = Self { address, token };
-        until(|| (http.get("/readyz").status == 200).then_some(())).expect("it answers");
+        wait_until("the gateway is ready", || http.get("/readyz").status == 200);
         http
     }
 
@@ -92,7 +93,9 @@ impl Http {
     /// lists it.
     pub fn process(dev: &Dev) -> libc::pid_t {
         let settings = dev.cluster.join("gateway1/settings.toml");
-        until(|| Some(processes_of(&settings).first()?.0)).expect("there is a gateway")
+        until("there is a gateway", || {
+            Some(processes_of(&settings).first()?.0)
+        })
     }
 
     /// Sends an HTTP/1.0 request, and reads until the connection closes. Status 0 means that there
@@ -164,14 +167,15 @@ impl Http {
 
     /// Repeats a GET request until the response satisfies `is_it`.
     pub fn wait(&self, path: &str, is_it: impl Fn(&Value) -> bool) -> Value {
-        until(|| Some(self.get(path).json()).filter(&is_it))
-            .unwrap_or_else(|| panic!("{:?}", self.get(path)))
+        until(&format!("{path} is as expected"), || {
+            Some(self.get(path).json()).filter(&is_it)
+        })
     }
 }
 
 /// Runs curl and returns status and body of the response; `None` if curl fails.
 pub fn curl(arguments: &[&str]) -> Option<(u16, String)> {
-    let output = Command::new("curl")
+    let output = command("curl")
         .args(["-sS", "--noproxy", "*", "-w", "\n%{http_code}"])
         .args(arguments)
         .output()

@@ -5,14 +5,14 @@
 
 use std::cell::OnceCell;
 use std::fs::File;
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
+use std::os::fd::AsRawFd;
 use std::path::Path;
-use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use client::{Cluster, Connection};
+use rustix::thread::{CapabilitySet, capabilities};
 
-use super::command::{PATH, ZG, run};
 use super::wait::until;
 
 thread_local! {
@@ -26,18 +26,31 @@ thread_local! {
 
 /// Moves this thread, and all that it starts later, into a network with only a loopback interface.
 /// Returns false if that is not permitted. Further calls change nothing.
-pub fn isolate_network() -> bool {
+pub(super) fn isolate_network() -> bool {
     IS_ISOLATED.with(|cell| *cell.get_or_init(enter_new_network))
 }
 
 fn enter_new_network() -> bool {
+    // A container may allow a new network, but not its configuration.
+    let own = capabilities(None).expect("they can be read");
+    if !own.effective.contains(CapabilitySet::NET_ADMIN) {
+        return false;
+    }
+
     // SAFETY: the call has no arguments that point to memory.
     if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
         return false;
     }
 
-    let mut ip = Command::new("ip");
-    run(ip.args(["link", "set", "lo", "up"]).env("PATH", PATH)).expect_success();
+    let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
+    // SAFETY: zeros are a valid request, and the kernel only reads it during the call.
+    let result = unsafe {
+        let mut request: libc::ifreq = std::mem::zeroed();
+        request.ifr_name[..2].copy_from_slice(&b"lo".map(|byte| byte as libc::c_char));
+        request.ifr_ifru.ifru_flags = libc::IFF_UP as libc::c_short;
+        libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS, &request)
+    };
+    assert_eq!(result, 0, "cannot bring up the loopback interface");
     true
 }
 
@@ -49,8 +62,8 @@ pub(super) fn reserve_default_ports() {
 
     PORTS_LOCK.with(|cell| {
         cell.get_or_init(|| {
-            // Any file that all tests can open serves as the lock.
-            let file = File::open(ZG).expect("it is built");
+            // Any file that all tests can open, and that nothing else locks, serves as the lock.
+            let file = File::open("/bin/true").expect("it exists");
             file.lock().expect("locked");
             file
         });
@@ -61,13 +74,12 @@ pub(super) fn reserve_default_ports() {
 pub fn free_port() -> u16 {
     reserve_default_ports();
 
-    let port = until(|| {
+    until("two ports are free", || {
         let first = TcpListener::bind("127.0.0.1:0").ok()?;
         let port = first.local_addr().ok()?.port();
         TcpListener::bind(("127.0.0.1", port.checked_add(1)?)).ok()?;
         Some(port)
-    });
-    port.expect("there are free ports")
+    })
 }
 
 /// Connects this process to a cluster, with the login in `dir`.

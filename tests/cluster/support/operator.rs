@@ -10,7 +10,7 @@ use super::command::{CommandOutput, run, zg};
 use super::disk::{Folder, short_folder};
 use super::network::reserve_default_ports;
 use super::processes::Process;
-use super::wait::until;
+use super::wait::{until, wait_until};
 
 /// A person whose home is a temporary folder.
 pub struct Operator(Folder);
@@ -58,27 +58,31 @@ impl Operator {
 
     /// Waits until a log has these words.
     pub fn expect_logged(&self, name: &str, words: &str) {
-        assert!(
-            until(|| self.log(name).contains(words).then_some(())).is_some(),
-            "{words}: {}",
-            self.log(name)
-        );
+        wait_until(&format!("{name} logs '{words}'"), || {
+            self.log(name).contains(words)
+        });
     }
 
     pub fn nodes(&self) -> Vec<Value> {
-        let answer: Value =
-            serde_json::from_slice(&self.zg("--json node list").stdout).unwrap_or_default();
-        answer["nodes"].as_array().cloned().unwrap_or_default()
+        until("the masters answer", || {
+            self.zg("--json node list").list("nodes")
+        })
     }
 
     pub fn expect_up(&self, count: usize) {
         let is_up = |node: &&Value| node["state"] == "up" && node["is_learner"] == false;
-        let found = until(|| (self.nodes().iter().filter(is_up).count() == count).then_some(()));
-        assert!(
-            found.is_some(),
-            "{}\n{}",
-            self.zg("node list").text(),
-            ["a", "b", "c"].map(|it| self.log(it)).concat()
-        );
+        wait_until(&format!("{count} nodes are up"), || {
+            self.nodes().iter().filter(is_up).count() == count
+        });
+    }
+}
+
+impl Drop for Operator {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            for name in ["a", "b", "c", "w"] {
+                eprintln!("== {name}.log\n{}", self.log(name));
+            }
+        }
     }
 }

@@ -1,9 +1,8 @@
 //! The people who use a cluster: their shells, accounts and workers.
 
 use std::fs;
-use std::process::{Command, Stdio};
 
-use super::command::{CommandOutput, path_with_zg, role_command, run, zg};
+use super::command::{CommandOutput, role_command, run};
 use super::dev::Dev;
 use super::processes::Process;
 
@@ -17,20 +16,12 @@ pub fn typed(dev: &Dev, line: &str) -> CommandOutput {
             fs::write(directory.join("fa").join(name), lines).expect("written");
         }
     }
-    let mut shell = Command::new("bash");
-    // Use the same environment as `zg`, which hides the settings of the person who runs the tests.
-    shell.envs(
-        zg(&[])
-            .get_envs()
-            .filter_map(|(name, value)| Some((name, value?))),
-    );
-    shell
-        .env("PATH", path_with_zg())
-        .env("ZG_CLUSTER", &dev.cluster);
+
+    let mut shell = dev.machine.command("bash");
     shell
         .args(["-c", line])
-        .current_dir(directory)
-        .stdin(Stdio::null());
+        .env("ZG_CLUSTER", &dev.cluster)
+        .current_dir(directory);
     run(&mut shell)
 }
 

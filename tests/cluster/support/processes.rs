@@ -10,7 +10,7 @@ use wire::NodeId;
 
 use super::command::role_command;
 use super::network::reserve_default_ports;
-use super::wait::{until, wait_for};
+use super::wait::{wait_for, wait_until};
 
 pub fn signal(pid: libc::pid_t, signal: i32) {
     let (target, signal) = (
@@ -77,22 +77,20 @@ impl Mark {
     }
 
     pub fn expect_gone(&self) {
-        let gone = until(|| self.processes().is_empty().then_some(()));
-        assert!(gone.is_some(), "still running: {:?}", self.processes());
+        wait_until("all marked processes have ended", || {
+            self.processes().is_empty()
+        });
     }
 
     /// Waits until at least `count` processes have the variable.
     pub fn wait_for(&self, count: usize) {
-        let found = until(|| (self.processes().len() >= count).then_some(()));
-        assert!(
-            found.is_some(),
-            "{} of {count} processes run",
-            self.processes().len()
-        );
+        wait_until(&format!("{count} marked processes run"), || {
+            self.processes().len() >= count
+        });
     }
 }
 
-fn processes() -> impl Iterator<Item = libc::pid_t> {
+pub(super) fn processes() -> impl Iterator<Item = libc::pid_t> {
     fs::read_dir("/proc")
         .expect("there is a /proc")
         .flatten()
@@ -139,7 +137,7 @@ pub fn mounts_of(cluster: &Path) -> Vec<String> {
         .lines()
         .filter_map(|line| line.strip_prefix("node = \"")?.strip_suffix('"'))
         .collect();
-    let mounts = fs::read_to_string("/proc/self/mountinfo").expect("it is text");
+    let mounts = fs::read_to_string("/proc/thread-self/mountinfo").expect("it is text");
     mounts
         .lines()
         .filter(|line| nodes.iter().any(|node| line.contains(node)))

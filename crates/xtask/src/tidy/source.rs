@@ -3,8 +3,8 @@
 
 use super::Violations;
 
-/// `cargo xtask test` runs the first kind as root, and `cargo xtask soak` the second.
-const IGNORED: [&str; 2] = [r#"#[ignore = "needs root"]"#, r#"#[ignore = "soak"]"#];
+/// `.ci/run` runs the first kind, and `cargo xtask soak` the second.
+const IGNORED: [&str; 2] = [r#"#[ignore = "ci"]"#, r#"#[ignore = "soak"]"#];
 
 /// Names that are too vague for a module.
 const EMPTY_NAMES: &[&str] = &[
@@ -28,11 +28,18 @@ pub(super) fn check_file(path: &str, text: &str, violations: &mut Violations) {
         ));
     }
 
+    let mut is_in_soak = path.contains("/soak/");
     for (number, line) in (1..).zip(text.lines().map(str::trim_start)) {
         if line.starts_with("#[ignore") && !IGNORED.contains(&line) {
             violations.push(format!(
-                "{path}:{number}: a test is ignored only as `needs root` or `soak`"
+                "{path}:{number}: a test is ignored only as `ci` or `soak`"
             ));
+        }
+
+        // `cargo xtask soak` selects tests by the name of their module, which ends its file.
+        is_in_soak |= line == "mod soak {";
+        if IGNORED.contains(&line) && line.contains("soak") != is_in_soak {
+            violations.push(format!("{path}:{number}: a module `soak` holds exactly the tests that are ignored as `soak`"));
         }
 
         let declared = line
@@ -80,10 +87,12 @@ mod tests {
 
     #[test]
     fn a_test_is_ignored_only_for_a_known_reason() {
-        assert_eq!(check("x.rs", "//! X.\n#[ignore = \"soak\"]\n"), [""; 0]);
+        let soak = "//! X.\n#[ignore = \"soak\"]\n";
+        assert_eq!(check("tests/soak/x.rs", soak), [""; 0]);
+        assert_eq!(check("x.rs", soak).len(), 1);
         assert_eq!(
             check("x.rs", "//! X.\n    #[ignore]\n"),
-            ["x.rs:2: a test is ignored only as `needs root` or `soak`"]
+            ["x.rs:2: a test is ignored only as `ci` or `soak`"]
         );
     }
 }
