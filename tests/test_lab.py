@@ -34,6 +34,13 @@ def test_each_machine_has_its_own_namespace(cluster, kind):
     assert len(found - {os.readlink(f"/proc/self/ns/{kind}")}) == 4
 
 
+@pytest.mark.parametrize("is_bare", [False, True])
+def test_no_machine_sees_the_real_clusters_and_units(is_bare):
+    with Machine("laptop", is_bare=is_bare) as machine:
+        for path in filter(os.path.exists, ["/var/lib", "/run", "/etc/systemd/system"]):
+            assert not machine.file(path).samefile(path)
+
+
 def test_no_machine_has_a_route_to_the_outside(cluster):
     for machine in [cluster.server, cluster.laptop, *cluster.workers]:
         machine.root.ok("ip route | cut -d ' ' -f 1", "10.77.0.0/24\n")

@@ -5,13 +5,13 @@ import shutil
 
 import pytest
 
-from lab import REPOSITORY, Host, Person, SshSite, make_venv, tutorial
+from lab import REPOSITORY, Machine, Person, SshSite, make_venv, tutorial
 
 
 def test_the_tutorial_as_written(programs):
-    with Host("tutorial", programs) as host:
-        reader = host.shell("reader", kind=Person, XDG_RUNTIME_DIR=str(host.folder))
-        reader.activate(make_venv(host.folder / "venv"))
+    with Machine("laptop", programs) as laptop:
+        reader = laptop.shell("ann", "ann", Person)
+        reader.activate(make_venv(laptop.folder / "venv"))
         tutorial.copy_project(reader)
         tutorial.follow(reader)
 

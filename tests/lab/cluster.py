@@ -221,7 +221,7 @@ class Cluster(AbstractContextManager):
 
 
 class DevCluster:
-    """`zg dev` with these options, on a `Host` or a `Machine`, with which it ends.
+    """`zg dev` with these options, on a `Machine`, with which it ends.
 
     A test that uses this says why it cannot use `Cluster`.
     """

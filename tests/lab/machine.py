@@ -6,7 +6,6 @@ cleans up. So nothing is left behind even if pytest is killed.
 
 import ctypes
 import os
-import pwd
 import shlex
 import shutil
 import subprocess
@@ -39,6 +38,10 @@ mount -t proc proc /proc
 # Copies of the mounts of other clusters would keep those alive.
 umount --all --lazy --no-canonicalize --types fuse,fuse.zg,nsfs 2> /dev/null || true
 mount -t tmpfs -o mode=755 run /run
+# Hide the real settings and units, and the records by which zg finds a real `zg dev`.
+for dir in /etc/ziggurat /etc/systemd/system /tmp/ziggurat-{{0,65534}}; do
+    if [ -d $dir ]; then mount -t tmpfs -o mode=755 hidden $dir; fi
+done
 ip link set lo up
 {setup}
 echo $outer_pid
@@ -69,7 +72,10 @@ def enter_namespace(file):
 
 
 class Host(AbstractContextManager):
-    """This computer, with a temporary `folder` and the `programs` in PATH. It needs no root."""
+    """This computer, with a temporary `folder`.
+
+    It has no shells: `zg` must run on a `Machine`, where it cannot find a real cluster.
+    """
 
     # All that are not closed yet. The report of a failed test shows their logs.
     running = []
@@ -110,24 +116,6 @@ class Host(AbstractContextManager):
             start_new_session=True,
         )
 
-    def shell(self, home, user=None, kind=Shell, **variables):
-        """Returns a shell whose home is a new directory in `folder`."""
-        user = user or pwd.getpwuid(os.geteuid()).pw_name
-        home = self.folder / home
-        home.mkdir(parents=True)
-
-        defaults = {"HOME": str(home), "USER": user, "PATH": self.path, "LANG": "C.UTF-8"}
-        shell = kind(self, home, self.add_user(user, home), defaults | variables)
-        shell.give(home)
-        return shell
-
-    def add_user(self, user, home):
-        return os.geteuid()
-
-    def group_id(self, user_id):
-        """The primary group of a user."""
-        return user_id
-
     def spawn(self, command, user_id, directory, **options):
         return self._popen(["setpriv", "--pdeathsig=TERM", *command], cwd=directory, **options)
 
@@ -162,7 +150,7 @@ class Machine(Host):
 
     Its `folder` has the same path on it and in the test. It sees the folder of another machine only
     if that is in `sees`, and shares the network of `network_of`. If it `is_bare`, it keeps the
-    directories and users of this computer.
+    users and directories of this computer, except /run and /var/lib, where root has its clusters.
     """
 
     def __init__(
@@ -186,7 +174,11 @@ class Machine(Host):
 
     def _boot(self):
         setup = [f"hostname {self.name}"]
-        if not self.is_bare:
+        if self.is_bare:
+            setup.append(
+                f"mkdir {self.folder}/var-lib; mount --bind {self.folder}/var-lib /var/lib"
+            )
+        else:
             setup += self._make_disk()
             self.path = f"/usr/local/bin:{SYSTEM_PATH}"
 
@@ -230,6 +222,16 @@ class Machine(Host):
             "mount --make-rshared /",
         ]
 
+    def shell(self, home, user="root", kind=Shell, **variables):
+        """Returns a shell whose home is a new directory in `folder`."""
+        home = self.folder / home
+        home.mkdir(parents=True)
+
+        defaults = {"HOME": str(home), "USER": user, "PATH": self.path, "LANG": "C.UTF-8"}
+        shell = kind(self, home, self.add_user(user, home), defaults | variables)
+        shell.give(home)
+        return shell
+
     def add_user(self, user, home):
         """Creates the Unix user if it is new, and returns its id."""
         if user not in self.user_ids:
@@ -244,6 +246,7 @@ class Machine(Host):
         return self.user_ids[user]
 
     def group_id(self, user_id):
+        """The primary group of a user."""
         if self.common_group_id and FIRST_USER_ID <= user_id < self.user_ids["nobody"]:
             return self.common_group_id
         return user_id

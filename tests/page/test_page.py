@@ -11,7 +11,7 @@ import re
 
 import pytest
 
-from lab import REPOSITORY, DevCluster, Host, require_root
+from lab import REPOSITORY, DevCluster, Machine
 from visitor import Visitor
 
 # A graph of three jobs.
@@ -60,8 +60,8 @@ SLOW_NETWORK = """
 
 @pytest.fixture(scope="module")
 def dev(programs):
-    with Host("page", programs) as host:
-        dev = DevCluster(host, "--workers 2 --cpus 2")
+    with Machine("page", programs) as machine, machine.network():
+        dev = DevCluster(machine, "--workers 2 --cpus 2")
         # Keep the gateway from asking a registry for images that do not exist.
         dev.configure("gateway1", "registries = []")
         yield dev
@@ -94,7 +94,6 @@ def test_signs_in(visitor, dev):
 
 
 def test_runs_an_image(person, dev):
-    require_root()
     dev.operator.ok(MAKE_IMAGE)
 
     person.press("link", "Files")

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from lab import DevCluster, Host, Person, make_venv
+from lab import DevCluster, Machine, Person, make_venv
 from visitor import Visitor
 
 # In pixels.
@@ -65,8 +65,8 @@ class Viewer(Visitor):
 
 @pytest.fixture(scope="module")
 def dev(programs):
-    with Host("views", programs) as host:
-        dev = DevCluster(host, "--workers 2 --cpus 2")
+    with Machine("views", programs) as machine, machine.network():
+        dev = DevCluster(machine, "--workers 2 --cpus 2")
         dev.configure("worker1", WORKER1)
         yield dev
 
