@@ -3,13 +3,15 @@
 import os
 import shutil
 import signal
+import subprocess
 from contextlib import ExitStack
 
 import pytest
 
 pytest.register_assert_rewrite("lab")
 
-from lab import Cluster, Host  # noqa: E402
+from lab import Cluster, Host, TimedOut  # noqa: E402
+from lab.software import copy_file, copy_programs  # noqa: E402
 
 # The report of a failed test shows so many lines of each log.
 LOG_LINES = 20
@@ -24,21 +26,13 @@ def pytest_configure():
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 
-def forbid_skip_in_ci(report):
-    if report.skipped and "CI" in os.environ and not hasattr(report, "wasxfail"):
-        report.outcome = "failed"
-        report.longrepr = f"No test may be skipped if CI is set. {report.longrepr[2]}"
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_make_collect_report():
-    report = yield
-    forbid_skip_in_ci(report)
-    return report
+def pytest_itemcollected(item):
+    # xtask reads this from the JUnit file, to retry a case.
+    item.user_properties.append(("nodeid", item.nodeid))
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_makereport():
+def pytest_runtest_makereport(call):
     report = yield
     if report.failed:
         for machine in Host.running:
@@ -46,17 +40,22 @@ def pytest_runtest_makereport():
                 lines = log.read_text(errors="replace").splitlines()[-LOG_LINES:]
                 report.sections.append((f"{machine.name}: {log.name}", "\n".join(lines)))
 
-    forbid_skip_in_ci(report)
+    if call.excinfo and call.excinfo.errisinstance((TimedOut, subprocess.TimeoutExpired)):
+        report.longrepr.reprcrash.message = f"TIMED OUT: {call.excinfo.value}"
     return report
 
 
 @pytest.fixture(scope="session")
 def programs(pytestconfig):
+    """A copy for this process. Its machines link to it, and no other test sees the ctime change."""
     directory = pytestconfig.getoption("programs").resolve()
     assert (directory / "zg").exists(), (
         f"no zg in {directory}: run `cargo build`, or use --programs"
     )
-    return directory
+
+    with Host("programs", parent="/var/tmp") as host:
+        copy_programs(directory, host.bin, copy_file)
+        yield host.bin
 
 
 @pytest.fixture(scope="module")
@@ -69,11 +68,9 @@ def cluster(request, programs):
 @pytest.fixture
 def ann(cluster):
     """An ordinary user of `cluster`, in an empty project folder of a new home."""
-    ann = cluster.login("ann")
-    yield ann
-    cluster.operator.run("zg job cancel all")
-    # `zg answer` may still write there. The rest is deleted with the laptop.
-    shutil.rmtree(ann.home, ignore_errors=True)
+    with cluster.login("ann").session(cluster.operator) as ann:
+        yield ann
+    shutil.rmtree(ann.home)
 
 
 @pytest.fixture

@@ -5,7 +5,6 @@ import random
 import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from venv import EnvBuilder
 
 import pytest
 
@@ -17,7 +16,7 @@ DELAY = 0.02
 MODULES = 300
 
 
-@pytest.fixture(scope="module", params=["root", "rootless"])
+@pytest.fixture(params=["root", "rootless"])
 def cluster(request, programs):
     with Cluster(programs, workers=1, delay=0, rootless=request.param == "rootless") as cluster:
         yield cluster
@@ -66,9 +65,8 @@ def fuse_reads(machine):
 @pytest.fixture
 def packages(ann):
     """Gives Ann a venv without bytecode, and `use.py`, which reads a part of its packages."""
-    # `make_venv` shares inodes with other tests, whose links would change the environment.
     venv = ann.folder / ".venv"
-    EnvBuilder(symlinks=True).create(venv)
+    ann.ok("python3 -m venv --without-pip .venv")
     (packages,) = venv.glob("lib/*/site-packages")
 
     for number in range(MODULES):
@@ -148,7 +146,7 @@ def test_an_environment_is_compiled_once_and_a_warm_mount_is_silent(cluster, ann
     assert ann.run("zg run -- python use.py")[:2] == (0, "6000000\n")
     assert fuse_reads(cluster.workers[0]) - before < MODULES / 2
 
-    assert "compiling" not in ann.run("zg run -- python -c pass").error
+    assert "compiling" not in ann.succeeds("zg run -- python -c pass").error
 
 
 @as_root

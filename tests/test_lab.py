@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import REPOSITORY, Cluster, Machine, require_root, until
+from lab import REPOSITORY, Cluster, CommandFailed, Machine, TimedOut, require_root, until
 
 MB = 1_000_000
 # Runs a job on a cluster, prints the processes and folders of its machines, and waits.
@@ -157,9 +157,14 @@ def test_commands_inherit_no_signals_input_or_variables(ann, monkeypatch):
 
 def test_a_command_that_hangs_is_ended(ann):
     ann.timeout = 3
-    with pytest.raises(pytest.fail.Exception, match="took over 3 s"):
+    with pytest.raises(TimedOut, match="took over 3 s"):
         ann.ok("sleep 1000 & sleep 1000")
     until("its children have ended", lambda: ann.machine.root.run("pgrep sleep").code == 1)
+
+
+def test_a_failed_command_is_no_empty_answer(ann):
+    with pytest.raises(CommandFailed):
+        until("no job is left", lambda: not ann.json("--cluster /nowhere job list", "jobs"))
 
 
 def test_programs_may_be_closed_to_other_users(tmp_path):
@@ -197,6 +202,7 @@ def test_nothing_is_left_behind(programs, end):
 
     # The first process of a machine ends after all others, and the namespaces end with it.
     remains = [*folders, *(f"/proc/{pid}" for pid in pids)]
-    seconds = 120 if end == "killed" else 0
-    until("all is gone", lambda: not any(map(os.path.exists, remains)), seconds)
+    if end == "killed":
+        until("all is gone", lambda: not any(map(os.path.exists, remains)))
+    assert not any(map(os.path.exists, remains))
     assert control_groups(worker) == []

@@ -6,7 +6,7 @@ from subprocess import PIPE
 
 import pytest
 
-from lab import Cluster, make_venv, until
+from lab import Cluster, CommandFailed, make_venv, until
 
 PIECE_SIZE = 1 << 20
 KILL_NODES = "kill -KILL $(pgrep ^zg)"
@@ -31,7 +31,11 @@ def kill_each_server(cluster):
 
         line = "zg server init" if machine is cluster.server else "zg join server.invitation"
         cluster.servers[machine] = machine.root.start("server", line, "ready:")
-        until("it is back", lambda: len(cluster.operator.nodes("storage")) == 3)
+        until(
+            "it is back",
+            lambda: len(cluster.operator.nodes("storage")) == 3,
+            ignoring=CommandFailed,
+        )
 
 
 def test_a_gigabyte_arrives_unchanged_while_its_relay_is_killed(cluster, ann):

@@ -93,7 +93,7 @@ def test_pythons_child_is_private_comes_back_and_ends_with_it(ann, mal):
 
     ann.ok(f"kill -KILL $({FIND_CHILD}) && touch go")
     assert python.wait(120) == 0 and "second" in ann.log("python"), ann.log("python")
-    until("the child has ended", lambda: ann.run(FIND_CHILD).code != 0)
+    until("the child has ended", lambda: ann.run(FIND_CHILD).code == 1)
 
 
 def test_python_sends_no_token_to_the_port_of_another_user(ann, mal):

@@ -6,7 +6,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from lab import Person, SshSite, until
+from lab import CommandFailed, Person, SshSite, until
+from lab.software import copy_programs
 
 PURGE = "echo yes | zg down --purge"
 STATE = "~/.local/state/ziggurat/up"
@@ -121,7 +122,7 @@ def test_a_second_run_adds_machines_and_mends_what_is_lost(start_site):
     keys = len(ann.json("key list", "keys"))
     ann.fails("zg node forget h3", "is running")
     site.cut_power(site.hosts["h3"])
-    until("h3 is lost", lambda: len(ann.nodes(state="lost")) == 4)
+    until("h3 is lost", lambda: len(ann.nodes(state="lost")) == 4, ignoring=CommandFailed)
     until("its files have other copies", lambda: ann.run("zg node forget h3").code == 0)
     assert "h3" not in ann.ok("zg node list")
     assert len(ann.json("key list", "keys")) == keys - 5
@@ -282,7 +283,7 @@ def test_a_user_and_a_worker_come_through_ssh(start_site, programs):
     site = start_site(1, only_ssh=True)
     ann = site.ann
     head = site.hosts["h1"]
-    (head.bin / "zg").hardlink_to(programs / "zg")
+    copy_programs(programs, head.bin)
 
     # Only the far end knows the name of the server.
     head.owner.start("server", "zg server init --address h1", "ready:")

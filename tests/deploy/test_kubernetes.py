@@ -15,7 +15,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from lab import REPOSITORY, stop, until
+from lab import REPOSITORY, CommandFailed, stop, until
 
 pytestmark = pytest.mark.packages
 
@@ -134,7 +134,11 @@ def deployment(root):
     )
     for block in (block for block in manual if "kubectl" in block and "port-forward" not in block):
         root.ok(block)
-    until("three servers and two workers are up", lambda: len(root.nodes()) == 11)
+    until(
+        "three servers and two workers are up",
+        lambda: len(root.nodes()) == 11,
+        ignoring=CommandFailed,
+    )
     assert {
         (node["cpus"], node["memory_bytes"], node["sandbox"]) for node in root.nodes("worker")
     } == {(2, 4 << 30, "full")}
@@ -150,7 +154,7 @@ def deployment(root):
         r"guest_silence_ms = 30000\n' >>$file; done"
     )
     root.ok("kubectl delete pods --selector app.kubernetes.io/name=ziggurat-server")
-    until("all are back", lambda: len(root.nodes()) == 11)
+    until("all are back", lambda: len(root.nodes()) == 11, ignoring=CommandFailed)
     assert before == {node["id"] for node in root.nodes() if node["role"] != "worker"}
     assert (
         root.ok("cd job; zg run --input job:before -- sh -c 'cat before/*/result'") == "kept\n" * 20

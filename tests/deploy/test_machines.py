@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from lab import stop, until
+from lab import CommandFailed, stop, until
 from site_of_test import NOBODY, run
 
 pytestmark = pytest.mark.packages
@@ -85,7 +85,7 @@ def test_ten_machines_join_move_and_lose_a_server(site):
         copy(f"{kind}.invitation", first, machines[name])
         running[name] = machines[name].start("zg", f"zg join {kind}.invitation --address {name}")
     assert len(running) + 2 == 12, "commands so far"
-    until("all nodes are up", lambda: len(first.nodes()) == 16)
+    until("all nodes are up", lambda: len(first.nodes()) == 16, ignoring=CommandFailed)
 
     # A fourth storage node has no name, and the operator works on another machine.
     first.ok("zg invite storage; zg key add")
@@ -104,7 +104,7 @@ def test_ten_machines_join_move_and_lose_a_server(site):
     for name in NAMES[:3]:
         running[name] = machines[name].start("zg", "zg server run")
     storage = mover.start("storage", "zg join storage.invitation")
-    until("all nodes are up again", lambda: len(desk.nodes()) == 17)
+    until("all nodes are up again", lambda: len(desk.nodes()) == 17, ignoring=CommandFailed)
     # Its old record counts as up until it registers again.
     moved = f"tcp://{network.addresses['worker1']}:7201"
     until(
@@ -121,7 +121,12 @@ def test_ten_machines_join_move_and_lose_a_server(site):
     for name in NAMES[1:3]:
         stop(running[name])
         running[name] = machines[name].start("zg", "zg server run")
-    until("the other two have a leader", lambda: len(desk.nodes("master")) == 2, seconds=30)
+    until(
+        "the other two have a leader",
+        lambda: len(desk.nodes("master")) == 2,
+        seconds=30,
+        ignoring=CommandFailed,
+    )
     assert desk.ok("echo new >data; zg run --array 1-50 --input data -- cat data") == "new\n" * 50
     machines["worker2"].fails(
         "zg join worker.invitation --dir again",

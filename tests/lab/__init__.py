@@ -2,7 +2,7 @@
 
 from .cluster import KINDS, Cluster, DevCluster
 from .machine import Host, Machine, require_root
-from .shell import Person, Shell, stop, until
+from .shell import CommandFailed, Person, Shell, TimedOut, stop, until
 from .software import REPOSITORY, copy_venv, make_venv
 from .ssh import SshSite
 
@@ -10,12 +10,14 @@ __all__ = [
     "KINDS",
     "REPOSITORY",
     "Cluster",
+    "CommandFailed",
     "DevCluster",
     "Host",
     "Machine",
     "Person",
     "Shell",
     "SshSite",
+    "TimedOut",
     "copy_venv",
     "make_venv",
     "require_root",

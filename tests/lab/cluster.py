@@ -10,7 +10,7 @@ from functools import cached_property
 
 from .link import Link
 from .machine import Machine
-from .shell import Person, until
+from .shell import CommandFailed, Person, until
 
 SUBNET = "10.77.0"
 # The group of a user who runs a worker. As at most universities, it differs from her user id.
@@ -136,7 +136,11 @@ class Cluster(AbstractContextManager):
 
         (master,) = self.operator.nodes("master")
         self.operator.ok(f"kill {master['pid']}")
-        until("it is back", lambda: self.operator.nodes("master")[0]["pid"] != master["pid"])
+        until(
+            "it is back",
+            lambda: self.operator.nodes("master")[0]["pid"] != master["pid"],
+            ignoring=CommandFailed,
+        )
 
     def add_servers(self, count):
         """Adds servers, and waits until their masters vote. `servers` has their processes."""
@@ -234,7 +238,9 @@ class DevCluster:
             ZG_CLUSTER=str(self.directory),
             XDG_RUNTIME_DIR=str(machine.folder),
         )
-        self.operator.start("dev", f"zg dev --dir {self.directory} {options}", "zg ui")
+        self.process = self.operator.start(
+            "dev", f"zg dev --dir {self.directory} {options}", "zg ui"
+        )
         for log in self.directory.glob("*.log"):
             (machine.logs / log.name).symlink_to(log)
 

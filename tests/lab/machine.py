@@ -267,6 +267,17 @@ class Machine(Host):
         """The path at which the test finds a file of this machine that is not in `folder`."""
         return Path(f"/proc/{self.pid}/root{path}")
 
+    @contextmanager
+    def hold(self):
+        """Yields a shell command that blocks on a FIFO of this machine until the context ends."""
+        path = "/var/lib/hold"
+        os.mkfifo(self.file(path))
+        with open(self.file(path), "r+b", buffering=0):
+            try:
+                yield f"cat {path} 2> /dev/null || true"
+            finally:
+                self.file(path).unlink()
+
     def network(self):
         """A context in which the sockets that this thread opens belong to the machine."""
         return self._namespace("net")

@@ -5,23 +5,41 @@ import os
 import signal
 import subprocess
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from typing import NamedTuple
 
-import pytest
+
+class TimedOut(Exception):
+    """A failure that is only a timeout. `cargo xtask test` retries no other failure."""
 
 
-def until(what, find, seconds=120):
-    """Returns the first true value of `find`. `what` completes "waited too long until"."""
+class CommandFailed(AssertionError):
+    """A command that had to succeed has exited with an error."""
+
+
+def until(what, find, seconds=120, ignoring=(), show=None):
+    """Returns the first true value of `find`. `what` completes "waited too long until".
+
+    An exception of the type `ignoring` means "not yet". `show` returns the state for the report.
+    """
     deadline = time.monotonic() + seconds
     pause = 0.02
-    while not (found := find()):
-        assert time.monotonic() < deadline, f"waited too long until {what}"
+    last_error = None
+
+    while True:
+        try:
+            if found := find():
+                return found
+        except ignoring as error:
+            last_error = error
+
+        if time.monotonic() >= deadline:
+            state = f":\n{show()}" if show else ""
+            raise TimedOut(f"waited too long until {what}{state}") from last_error
         time.sleep(pause)
         pause = min(pause * 1.5, 0.3)
-    return found
 
 
 def stop(process):
@@ -76,17 +94,23 @@ class Shell:
             except subprocess.TimeoutExpired as expired:
                 kill_group(process)
                 printed = (expired.stdout or b"") + (expired.stderr or b"")
-                pytest.fail(
+                raise TimedOut(
                     f"{line}\ntook over {self.timeout} s\n{printed.decode(errors='replace')}"
-                )
+                ) from None
         return Ended(
             process.returncode, output.decode(errors="replace"), error.decode(errors="replace")
         )
 
+    def succeeds(self, line):
+        """Like `run`, but expects success."""
+        ended = self.run(line)
+        if ended.code != 0:
+            raise CommandFailed(f"{line}\n{ended}")
+        return ended
+
     def ok(self, line, expected=None):
         """Expects success, and this standard output if one is given. Returns the output."""
-        ended = self.run(line)
-        assert ended.code == 0, f"{line}\n{ended}"
+        ended = self.succeeds(line)
         if expected is not None:
             assert ended.output == expected, f"{line}\n{ended.error}"
         return ended.output
@@ -126,9 +150,8 @@ class Shell:
         return self.machine.logs / f"{self.home.name}-{name}.log"
 
     def json(self, arguments, member):
-        """A member of the answer of zg; an empty list if there is no answer."""
-        ended = self.run(f"zg --json {arguments}")
-        return [] if ended.code else json.loads(ended.output)[member]
+        """Runs zg with `--json`, expects success, and returns a member of its output."""
+        return json.loads(self.ok(f"zg --json {arguments}"))[member]
 
     def nodes(self, role=None, state="up"):
         return [
@@ -181,7 +204,27 @@ class Person(Shell):
         """Ends the process that answers workers, as if the computer was turned off."""
         find = f"pgrep -u {self.user_id} -f 'answer --[f]oreground'"
         self.run(f"kill -KILL $({find})")
-        until("it has ended", lambda: self.run(find).code != 0)
+        until("it has ended", lambda: self.run(find).code == 1)
+
+    @contextmanager
+    def session(self, operator):
+        """At its end, stops the commands started on the machine since, and the jobs of all users."""
+        earlier = len(self.machine.processes)
+        yield self
+
+        for process in self.machine.processes[earlier:]:
+            if process.poll() is None:
+                kill_group(process)
+
+        def cancel_jobs():
+            jobs = operator.ok("zg -q job list --all-users").split()
+            if jobs:
+                # This fails if a job has just ended. The next listing decides.
+                operator.run(f"zg job cancel {','.join(jobs)}")
+            return jobs
+
+        until("no job is left", lambda: not cancel_jobs())
+        self.stop_answering()
 
     def files(self):
         """The content and mode of each file of the folder, without venvs and Python's caches."""

@@ -14,14 +14,9 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 
 
 def copy_file(source, target):
-    """Makes a copy that everybody can read. It may be a hard link, so never change it."""
-    mode = source.stat().st_mode
-    if mode & 0o004:
-        with suppress(OSError):
-            return os.link(source.resolve(), target)
-
+    """Makes a copy that everybody can read. A hard link would change the source's ctime."""
     shutil.copy2(source, target)
-    target.chmod(0o755 if mode & 0o100 else 0o644)
+    target.chmod(0o755 if source.stat().st_mode & 0o100 else 0o644)
 
 
 def copy_tree(source, target):
@@ -35,10 +30,18 @@ def copy_tree(source, target):
             copy_file(path, target / path.name)
 
 
-def copy_programs(programs, target):
+def link_file(source, target):
+    """Like `copy_file`, but makes a hard link if it can. Never change the target in place."""
+    if source.stat().st_mode & 0o004:
+        with suppress(OSError):
+            return os.link(source.resolve(), target)
+    copy_file(source, target)
+
+
+def copy_programs(programs, target, copy=link_file):
     for path in programs.glob("zg*"):
         if path.is_file() and os.access(path, os.X_OK):
-            copy_file(path, target / path.name)
+            copy(path, target / path.name)
 
 
 def make_venv(venv):
@@ -59,9 +62,7 @@ def copy_venv(venv):
     for script in scripts:
         content = script.read_bytes()
         if content.startswith(b"#!"):
-            script.unlink()
             script.write_bytes(content.replace(os.fsencode(sys.prefix), bytes(venv)))
-            script.chmod(0o755)
 
     (packages,) = venv.glob("lib/*/site-packages")
     copy_tree(REPOSITORY / "python/src", packages)

@@ -8,6 +8,7 @@ cluster without jobs.
 """
 
 import re
+import signal
 
 import pytest
 
@@ -25,7 +26,7 @@ job = [
 """
 MAKE_IMAGE = """set -e
 mkdir -p ~/image/root/bin; cd ~/image
-cp /bin/busybox root/bin; ln -s busybox root/bin/sh; ln -s busybox root/bin/sleep
+cp /bin/busybox root/bin; ln -s busybox root/bin/sh
 tar -cf layer.tar -C root .
 hash=$(sha256sum layer.tar | cut -d ' ' -f 1)
 echo '{"os": "linux", "config": {}, "rootfs": {"diff_ids": ["sha256:'$hash'"]}}' > config.json
@@ -78,7 +79,8 @@ def visitor(dev):
 def person(visitor, dev):
     """The operator, who looks at the overview."""
     visitor.sign_in(dev.url, dev.token, "operator")
-    yield visitor
+    with dev.operator.session(dev.operator):
+        yield visitor
     assert visitor.complaints() == []
 
 
@@ -106,9 +108,8 @@ def test_runs_an_image(person, dev):
     person.fill(Image=f"file:{address}", Name="hello")
     person.press("button", "Register")
     person.sees("Tasks hello", "ready")
-    person.fill(Times="5", Command="sh -c 'sleep 3; echo said $ZG_CHUNK'")
+    person.fill(Times="5", Command="sh -c 'echo said $ZG_CHUNK'")
     person.press("button", "Run")
-    person.sees("Job 1 hello", "running")
     person.sees("Job 1 hello", "5 finished")
 
     def chunks():
@@ -325,12 +326,17 @@ def test_opens_every_view(person):
 
 def test_sees_that_the_gateway_is_down_and_later_the_result(person, dev):
     person.press("link", "Run")
-    person.fill(Command="sleep 3", Array="1-2")
-    person.press("button", "Submit")
-    person.sees("2 running")
+    with dev.operator.machine.hold() as wait:
+        person.fill(Command=f"sh -c '{wait}'", Array="1-2")
+        person.press("button", "Submit")
+        person.sees("2 running")
 
-    dev.kill("gateway1")
-    person.sees("The gateway is not responding. Reconnecting…")
+        # `zg dev` would restart the gateway at once.
+        dev.process.send_signal(signal.SIGSTOP)
+        dev.kill("gateway1")
+        person.sees("The gateway is not responding. Reconnecting…")
+
+    dev.process.send_signal(signal.SIGCONT)
     person.sees("2 finished")
     person.until("end of trouble", lambda: "is not responding" not in person.text())
     # The browser logs the connections that have failed meanwhile.

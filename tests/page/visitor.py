@@ -2,11 +2,12 @@
 
 import os
 import re
-import time
 
 from selenium.common.exceptions import StaleElementReferenceException
 from selenium.webdriver import ChromeOptions, Remote
 from selenium.webdriver.remote.file_detector import UselessFileDetector
+
+from lab import until
 
 # Seconds to wait for something to appear.
 PATIENCE = 60
@@ -63,15 +64,14 @@ class Visitor:
 
     def until(self, what, look):
         """Repeats `look` until it returns something."""
-        end = time.monotonic() + PATIENCE
-        while time.monotonic() < end:
-            try:
-                if seen := look():
-                    return seen
-            except StaleElementReferenceException:
-                pass  # The page was updated meanwhile.
-            time.sleep(0.05)
-        raise AssertionError(f"there is no {what} at {self.browser.current_url}:\n{self.text()}")
+        return until(
+            f"the page shows {what}",
+            look,
+            PATIENCE,
+            # The page was updated meanwhile.
+            ignoring=StaleElementReferenceException,
+            show=lambda: f"{self.browser.current_url}\n{self.text()}",
+        )
 
     def text(self):
         return self.browser.find_element("css selector", "body").text

@@ -61,8 +61,8 @@ def ann(request, dev, laptop):
     shutil.copytree(PROGRAMS, ann.folder, dirs_exist_ok=True)
     ann.give(ann.folder)
 
-    yield dev.login("ann", ann)
-    ann.run("zg job cancel all")
+    with dev.login("ann", ann).session(dev.operator):
+        yield ann
 
 
 def cases_in(program):
@@ -382,20 +382,21 @@ def test_calls_run_without_a_sandbox_after_a_warning(programs):
         assert person.notes("python a.py", "without a sandbox", "zg doctor") == "x\n"
 
 
-def test_a_call_outlasts_many_preemptions(ann):
+def test_a_call_outlasts_many_preemptions(ann, dev):
     program = f"""{OURS}
-import time
-def work():
+import os, sys
+def work(wait):
     print("started", flush=True)
-    time.sleep(8)
+    os.system(wait)
     return "done"
-print(Executor(1, preemptible=True, node="worker1").submit(work).result())
+print(Executor(1, preemptible=True, node="worker1").submit(work, sys.argv[1]).result())
 """
     ann.write({"a.py": program})
-    caller = ann.start("preempted", "python -u a.py")
 
-    for starts in range(1, 5):
-        until("the call runs", lambda n=starts: ann.log("preempted").count("started") >= n)
-        ann.ok("zg run --no-input --node worker1 -- true")
+    with dev.operator.machine.hold() as wait:
+        caller = ann.start("preempted", f"python -u a.py '{wait}'")
+        for starts in range(1, 5):
+            until("the call runs", lambda n=starts: ann.log("preempted").count("started") >= n)
+            ann.ok("zg run --no-input --node worker1 -- true")
 
     assert caller.wait(120) == 0 and "done" in ann.log("preempted")

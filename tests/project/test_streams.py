@@ -135,11 +135,11 @@ class Tmux:
         self.ask(f"send-keys -l {shlex.quote(line)} \\; send-keys Enter")
         self.expect(expected)
 
+    def screen(self):
+        return self.ask("capture-pane -p")
+
     def expect(self, text):
-        try:
-            until(f"the terminal shows {text!r}", lambda: text in self.ask("capture-pane -p"), 60)
-        except AssertionError as error:
-            pytest.fail(f"{error}:\n{self.ask('capture-pane -p')}")
+        until(f"the terminal shows {text!r}", lambda: text in self.screen(), show=self.screen)
 
 
 @pytest.fixture
@@ -167,7 +167,7 @@ def test_a_shell_has_the_view_and_ends_with_its_terminal(ann, tmux):
     tmux.type("zg shell", "(zg)")
     tmux.type("rev data; stty size", "olleh\n30 100")
     tmux.ask("resize-window -x 90 -y 25")
-    tmux.type("sleep 1; stty size", "25 90")
+    tmux.type("until stty size | grep ^25; do sleep 0.1; done", "25 90")
 
     tmux.type("echo $((1 + 1))nd; sleep 1000", "2nd")
     tmux.ask("send-keys C-c")

@@ -269,7 +269,7 @@ def test_a_resumed_job_refuses_moved_rows_if_an_option_uses_their_numbers(ann, o
 def test_a_get_names_what_an_earlier_array_has_left(ann, directory):
     ann.ok("mkdir mine; touch mine/notes; zg run --get unrelated -- touch r")
     line = f"zg run --get {directory} --array"
-    assert "warning" not in ann.run(f"{line} 1-2 -- touch r").error
+    assert "warning" not in ann.succeeds(f"{line} 1-2 -- touch r").error
 
     ann.notes(f"{line} 1-2,10 -- touch r", "no results of job", ": 1/r, 2/r\n")
     ann.notes(f"{line} 1-2 -- true", "no results of job", "01/r")

@@ -141,7 +141,7 @@ def test_the_urls_of_a_row_are_files_which_each_worker_fetches_once(ann, origin,
 
     resumed = f"zg run --input {origin.url}/one/b --param n=1 --shell 'cat b'"
     ann.ok(resumed)
-    assert "changed" not in ann.run(f"{resumed} --resume").error
+    assert "changed" not in ann.succeeds(f"{resumed} --resume").error
     origin.files["/one/b"] = b"new"
     ann.notes(f"{resumed} --resume", f"made before {origin.url}/one/b")
     origin.files["/one/b"] = b"one/b\n"
@@ -271,7 +271,7 @@ def test_a_download_resumes_at_its_last_byte_and_may_come_in_chunks(ann, origin)
     line = f"zg run --cache --each-file {origin.url}/f -- md5sum f"
     assert ann.run(line)[:2] == (0, expected)
     assert starts == sorted(set(starts)) and len(starts) == 11, starts
-    assert "cannot reach" not in ann.run(line).error
+    assert "cannot reach" not in ann.succeeds(line).error
 
     def send_chunks(handler):
         handler.protocol_version = "HTTP/1.1"

@@ -3,7 +3,6 @@
 Trees, rules and programs are random. Hidden files are removed for the local run.
 """
 
-import json
 import os
 import random
 import shutil
@@ -66,8 +65,7 @@ def set_rules(ann, chance, tops):
 def apply_results(ann, files):
     """Changes a snapshot by the results of the last job."""
     got = ann.home / "got"
-    ended = ann.run("zg --json get last ~/got")
-    results = json.loads(ended.output or "{}").get("results", {})
+    results = ann.json("get last ~/got", "results")
     for deleted in map(Path, results.get("deleted", [])):
         for path in [path for path in files if path == deleted or deleted in path.parents]:
             del files[path]

@@ -52,7 +52,7 @@ def test_only_a_run_without_a_sandbox_gets_a_note(cluster, ann):
     ann.write({"data": "hello\n"})
     line = "run --node worker2 --array 1-3 -- cat data"
 
-    notes = ann.run(f"zg {line}").error
+    notes = ann.succeeds(f"zg {line}").error
     explanation = ann.ok("zg job explain last")
 
     expected = 1 if "namespaces" in cluster.lacks else 0

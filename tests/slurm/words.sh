@@ -7,7 +7,7 @@ submit() { j=$(sbatch --parsable -J "$CASE" "$@") || exit; }
 await() { until eval "$1" > /dev/null 2>&1; do sleep 0.3; done; }
 
 # Waits until the job has ended.
-ended() { await '[ -z "$(squeue -h -j $j)" ]'; }
+ended() { await 'queued=$(squeue -h -j $j) && [ -z "$queued" ]'; }
 
 # Waits until accounting knows all about the job and its $1 elements. In Slurm that takes seconds.
 accounted() { await "[ \$(sacct -X -n -P -j $j -o JobName,State | grep -cE '^$CASE\|(COMPLETED|FAILED|CANCELLED|TIMEOUT)') = ${1:-1} ]"; }

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from debian import TIMEOUT, Debian, Session
-from lab import until
+from lab import CommandFailed, until
 
 pytestmark = pytest.mark.vm
 
@@ -60,7 +60,12 @@ def log_in(debian):
 
 
 def wait_for_workers(session, count=1):
-    until("the workers are up", lambda: len(session.nodes("worker")) >= count, TIMEOUT)
+    until(
+        "the workers are up",
+        lambda: len(session.nodes("worker")) >= count,
+        TIMEOUT,
+        ignoring=CommandFailed,
+    )
     return session.nodes("worker")
 
 
