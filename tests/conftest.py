@@ -10,14 +10,21 @@ import pytest
 
 pytest.register_assert_rewrite("lab")
 
-from lab import Cluster, Host, TimedOut  # noqa: E402
+from lab import Cluster, Host, TimedOut, capabilities  # noqa: E402
 from lab.software import copy_file, copy_programs  # noqa: E402
 
 # The report of a failed test shows so many lines of each log.
 LOG_LINES = 20
 
 
-def pytest_configure():
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config):
+    if capabilities.can_become_root():
+        config.pluginmanager.getplugin("capturemanager").stop_global_capturing()
+        capabilities.restart_as_root(config.rootpath, config.getoption("programs").resolve())
+
+    # An ordinary user's PATH may lack `ip`.
+    os.environ["PATH"] += f":{capabilities.SYSTEM_PATH}"
     # Other users read the files that tests write.
     os.umask(0o022)
     # With SIGCHLD ignored, all exit codes would read as 0.
@@ -29,6 +36,12 @@ def pytest_configure():
 def pytest_itemcollected(item):
     # xtask reads this from the JUnit file, to retry a case.
     item.user_properties.append(("nodeid", item.nodeid))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    for mark in item.iter_markers("needs"):
+        capabilities.require_programs(*mark.args)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -53,6 +66,7 @@ def programs(pytestconfig):
         f"no zg in {directory}: run `cargo build`, or use --programs"
     )
 
+    capabilities.require_machines()
     with Host("programs", parent="/var/tmp") as host:
         copy_programs(directory, host.bin, copy_file)
         yield host.bin

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import REPOSITORY, Cluster, CommandFailed, Machine, TimedOut, require_root, until
+from lab import REPOSITORY, Cluster, CommandFailed, Machine, TimedOut, until
 
 MB = 1_000_000
 # Runs a job on a cluster, prints the processes and folders of its machines, and waits.
@@ -182,7 +182,6 @@ def control_groups(node):
 
 @pytest.mark.parametrize("end", ["closed", "killed"])
 def test_nothing_is_left_behind(programs, end):
-    require_root()
     users = Path("/etc/passwd").read_text()
     command = [sys.executable, "-c", OWNER, programs]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}

@@ -44,7 +44,7 @@ def test_a_gigabyte_arrives_unchanged_while_its_relay_is_killed(cluster, ann):
 
     def send(count):
         for _ in range(count):
-            start = int.from_bytes(digest.digest()[:2])
+            start = int.from_bytes(digest.digest()[:2], "big")
             piece = noise[start : start + PIECE_SIZE]
             digest.update(piece)
             client.stdin.write(piece)

@@ -6,8 +6,8 @@ It reaches no other machine, so downloads run outside of it, with `run`.
 import subprocess
 from pathlib import Path
 
-from lab import Machine, Shell
-from lab.machine import SYSTEM_PATH
+from lab import Machine, Shell, require_root
+from lab.capabilities import SYSTEM_PATH
 from lab.software import conda_environment
 
 NOBODY = 65534
@@ -20,6 +20,7 @@ def run(*command, **options):
 
 class Site(Machine):
     def __init__(self, target):
+        require_root()
         self.packages = target / "dist"
         # Has uv and pip.
         self.tools = target / "dist-tools/bin"

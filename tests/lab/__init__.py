@@ -1,7 +1,8 @@
 """Machines, clusters and users for tests. `tests/README.md` shows how to use them."""
 
+from .capabilities import require_machines, require_packages, require_programs, require_root
 from .cluster import KINDS, Cluster, DevCluster
-from .machine import Host, Machine, require_root
+from .machine import Host, Machine
 from .shell import CommandFailed, Person, Shell, TimedOut, stop, until
 from .software import REPOSITORY, copy_venv, make_venv
 from .ssh import SshSite
@@ -20,6 +21,9 @@ __all__ = [
     "TimedOut",
     "copy_venv",
     "make_venv",
+    "require_machines",
+    "require_packages",
+    "require_programs",
     "require_root",
     "stop",
     "until",

@@ -8,6 +8,7 @@ import subprocess
 from contextlib import AbstractContextManager, ExitStack
 from functools import cached_property
 
+from .capabilities import require_root
 from .link import Link
 from .machine import Machine
 from .shell import CommandFailed, Person, until
@@ -84,6 +85,9 @@ class Cluster(AbstractContextManager):
         homes="/home",
         room=None,
     ):
+        if REMOVALS.keys() & set(lacks):
+            require_root()
+
         self.programs = programs
         self.rootless = rootless
         self.lacks = lacks

@@ -15,12 +15,10 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 
-import pytest
-
+from .capabilities import SYSTEM_PATH, require_machines
 from .shell import Shell, kill_group
 from .software import copy_programs
 
-SYSTEM_PATH = "/usr/bin:/bin:/usr/sbin:/sbin"
 # Prefix of all commands. A shell starts background commands with SIGINT ignored, and they would
 # inherit that from pytest.
 DEFAULT_SIGNALS = ["/usr/bin/env", "--default-signal"]
@@ -59,11 +57,6 @@ for id in $workers; do find /sys/fs/cgroup -type d -path "*/zg-$id*" -delete; do
 """
 
 libc = ctypes.CDLL(None, use_errno=True)
-
-
-def require_root():
-    if os.geteuid() != 0:
-        pytest.skip("needs root, for namespaces, mounts and other users")
 
 
 def enter_namespace(file):
@@ -156,7 +149,7 @@ class Machine(Host):
     def __init__(
         self, name, programs=None, parent="/home", sees=(), network_of=None, is_bare=False
     ):
-        require_root()
+        require_machines()
         self.sees = sees
         self.network_of = network_of
         self.is_bare = is_bare
@@ -218,7 +211,7 @@ class Machine(Host):
             *commands,
             "mount -t tmpfs shm /dev/shm",
             # As on a distribution with systemd, all users can open /dev/fuse and mounts are shared.
-            "mknod -m 666 /run/fuse c 10 229; mount --bind /run/fuse /dev/fuse",
+            "if mknod -m 666 /run/fuse c 10 229 2>&-; then mount --bind /run/fuse /dev/fuse; fi",
             "mount --make-rshared /",
         ]
 

@@ -10,6 +10,8 @@ from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from typing import NamedTuple
 
+from .capabilities import require_root
+
 
 class TimedOut(Exception):
     """A failure that is only a timeout. `cargo xtask test` retries no other failure."""
@@ -192,6 +194,7 @@ class Person(Shell):
 
     def install(self, *command):
         """Runs an installer outside of the machine, where it reaches the package registries."""
+        require_root()
         subprocess.run(command, check=True, cwd=self.folder, stdin=DEVNULL)
         self.give(self.home)
 

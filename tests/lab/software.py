@@ -5,10 +5,12 @@ import shutil
 import subprocess
 import sys
 from contextlib import suppress
+from importlib import metadata
 from pathlib import Path
-from venv import EnvBuilder
 
-import cloudpickle
+import pytest
+
+from .capabilities import SYSTEM_PATH, require_packages, require_root
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 
@@ -44,18 +46,34 @@ def copy_programs(programs, target, copy=link_file):
             copy(path, target / path.name)
 
 
-def make_venv(venv):
-    """Creates a small venv with only our Python package, and returns it."""
-    EnvBuilder(symlinks=True).create(venv)
+def require_system_python():
+    if sys.base_prefix != "/usr":
+        pytest.skip("needs a venv of the system's Python, which machines can see")
+
+
+def make_venv(venv, *names):
+    """Creates a small venv with our Python package and these installed ones, and returns it."""
+    if names:
+        require_packages(*names)
+        require_system_python()
+
+    python = sys.executable if names else shutil.which("python3", path=SYSTEM_PATH)
+    subprocess.run([python, "-m", "venv", "--without-pip", venv], check=True)
     (packages,) = venv.glob("lib/*/site-packages")
     copy_tree(REPOSITORY / "python/src", packages)
-    copy_tree(Path(cloudpickle.__file__).parent, packages / "cloudpickle")
+
+    for name in ["cloudpickle", *names]:
+        for file in metadata.files(name):
+            if ".." not in file.parts and file.locate().exists():
+                (packages / file).parent.mkdir(parents=True, exist_ok=True)
+                copy_file(file.locate(), packages / file)
     return venv
 
 
 def copy_venv(venv):
     """Copies the venv that runs the tests to `venv`, adds our packages, and returns it."""
     assert sys.prefix != sys.base_prefix, "run the tests in a venv: see tests/README.md"
+    require_system_python()
     copy_tree(Path(sys.prefix), venv)
 
     scripts = [path for path in (venv / "bin").iterdir() if path.is_file()]
@@ -72,6 +90,10 @@ def copy_venv(venv):
 def conda_environment(prefix, *packages):
     """Creates an environment with packages of conda-forge, unless it exists, and returns it."""
     if not (prefix / "complete").exists():
+        require_root()
+        if not shutil.which("micromamba"):
+            pytest.skip("needs micromamba")
+
         create = ["micromamba", "create", "--quiet", "--yes", "--channel", "conda-forge"]
         subprocess.run([*create, "--prefix", prefix, *packages], check=True)
         (prefix / "complete").touch()

@@ -4,6 +4,7 @@ import shutil
 import subprocess
 from contextlib import AbstractContextManager, ExitStack
 
+from .capabilities import require_programs, require_root
 from .machine import Machine
 from .shell import Person, Shell
 
@@ -33,6 +34,10 @@ class SshSite(AbstractContextManager):
     """
 
     def __init__(self, programs, hosts, shares_home=False, only_ssh=False):
+        require_programs("/usr/sbin/sshd", "ssh")
+        if only_ssh:
+            require_programs("nft")
+
         self.hosts = {}
         self.shares_home = shares_home
         self._cleanup = ExitStack()
@@ -91,6 +96,7 @@ class SshSite(AbstractContextManager):
         host.root.start("sshd", line, "listening")
 
     def allow_sudo(self, host):
+        require_root()
         host.root.ok(ALLOW_SUDO)
 
     def cut_power(self, host):

@@ -1,13 +1,8 @@
 """A person with a real browser, who finds elements as a screen reader announces them."""
 
-import os
 import re
 
-from selenium.common.exceptions import StaleElementReferenceException
-from selenium.webdriver import ChromeOptions, Remote
-from selenium.webdriver.remote.file_detector import UselessFileDetector
-
-from lab import until
+from lab import require_packages, require_programs, until
 
 # Seconds to wait for something to appear.
 PATIENCE = 60
@@ -20,6 +15,8 @@ TAGS = {
 }
 FLAGS = [
     "headless=new",
+    # Chromium's sandbox does not work as root.
+    "no-sandbox",
     "disable-gpu",
     "disable-quic",
     "no-first-run",
@@ -35,16 +32,20 @@ FLAGS = [
 
 
 class Visitor:
-    def __init__(self, host):
+    def __init__(self, machine):
+        require_programs("/usr/bin/chromium", "chromedriver")
+        require_packages("selenium")
+        # The first tier collects these tests without selenium.
+        from selenium.webdriver import ChromeOptions, Remote
+        from selenium.webdriver.remote.file_detector import UselessFileDetector
+
         options = ChromeOptions()
         options.binary_location = "/usr/bin/chromium"
-        # Chromium's sandbox does not work as root.
-        sandbox = ["no-sandbox"] if os.geteuid() == 0 else []
-        for flag in [*FLAGS, *sandbox, f"user-data-dir={host.folder}/browser"]:
+        for flag in [*FLAGS, f"user-data-dir={machine.folder}/browser"]:
             options.add_argument(f"--{flag}")
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
 
-        shell = host.shell("browser", TMPDIR=str(host.folder))
+        shell = machine.shell("browser", TMPDIR=str(machine.folder))
         shell.start("driver", "chromedriver --port=0", "started successfully")
         port = re.search(r"successfully on port (\d+)", shell.log("driver"))[1]
         self.browser = Remote(f"http://127.0.0.1:{port}", options=options)
@@ -64,6 +65,8 @@ class Visitor:
 
     def until(self, what, look):
         """Repeats `look` until it returns something."""
+        from selenium.common.exceptions import StaleElementReferenceException
+
         return until(
             f"the page shows {what}",
             look,

@@ -28,7 +28,7 @@ json.dump(model.fit(data), open("out/fit.json", "w"))
 def pinned(name):
     return next(
         line
-        for line in (REPOSITORY / "tests/requirements.txt").read_text().split()
+        for line in (REPOSITORY / "tests/requirements-ci.txt").read_text().split()
         if line.startswith(f"{name}==")
     )
 

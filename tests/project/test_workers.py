@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from lab import KINDS, REPOSITORY, stop, until
+from lab import KINDS, REPOSITORY, require_root, stop, until
 from programs import change
 
 MB = 1_000_000
@@ -323,6 +323,7 @@ def test_a_program_below_a_shell_gets_sigterm_without_pidfd_open(start_cluster, 
 # On this disk, the worker allows 50 MiB for copies. Without FUSE, it needs one more for the job.
 @pytest.mark.parametrize("kind, mebibytes", [("no_overlay", 32), ("no_namespaces", 20)])
 def test_only_as_many_chunks_run_as_copies_fit_the_disk(start_cluster, kind, mebibytes):
+    require_root()
     cluster = start_cluster(workers=0, **KINDS[kind])
     machine = cluster.add_machine("worker1")
     machine.root.ok(

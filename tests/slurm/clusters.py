@@ -8,7 +8,7 @@ the user `nobody`, whose home all nodes share.
 import subprocess
 from contextlib import ExitStack, contextmanager
 
-from lab import Cluster, Machine, until
+from lab import Cluster, Machine, require_programs, require_root, until
 from lab.cluster import OWN_DEVICES, SUBNET
 
 USER = "nobody"
@@ -67,6 +67,9 @@ done
 
 @contextmanager
 def real_slurm(more_settings="", accounts=("lab",), names=ONE_NODE):
+    require_root()
+    require_programs("slurmctld", "slurmd", "slurmdbd", "munged", "mariadbd")
+
     with ExitStack() as cleanup:
         nodes = [
             cleanup.enter_context(Machine(name, parent="/tmp", is_bare=True)) for name in names
@@ -149,6 +152,9 @@ def start_accounting(root, accounts):
 
 @contextmanager
 def ziggurat(programs, names=ONE_NODE):
+    # The GPUs are device files.
+    require_root()
+
     with Cluster(programs, workers=0) as cluster:
         # The machines cannot resolve each other's names. Within a job, Ziggurat must provide them.
         for name in names:
