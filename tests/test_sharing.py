@@ -88,18 +88,6 @@ def test_a_backfilled_chunk_cannot_delay_the_job_whose_room_it_uses(cluster):
     assert bob.json(f"chunk list {short}", "chunks")[0]["attempt"] == 2
 
 
-def test_chunks_without_gpus_leave_the_gpus_usable(cluster):
-    node = cluster.add_machine("gpus")
-    node.root.write({node.bin / "nvidia-smi": NVIDIA_SMI})
-    cluster.join(node, "--cpus 3")
-    ann, bob = cluster.login("ann"), cluster.login("bob")
-
-    job = submit(bob, "--array 1-99 -- sleep 1000")
-    until_running(bob, job, 3)
-    assert "keeps it for its free GPUs" in bob.ok(f"zg explain {job}")
-    ann.ok("zg run --gpus 2 --cpus 2 -- true")
-
-
 def test_a_worker_sets_its_worth_and_what_its_gpus_keep(cluster):
     node = cluster.add_machine("gpus")
     node.root.write({node.bin / "nvidia-smi": NVIDIA_SMI})

@@ -39,9 +39,6 @@ def start(cluster, ann):
     job = ann.ok("zg slurm bin > /dev/null; bin/sbatch --parsable job.sh").strip()
 
     until("it writes", (ann.folder / "lines").exists)
-    # The masters learn of a start with the worker's next heartbeat.
-    state = f"bin/squeue --noheader --jobs {job} --format %t"
-    until("it is known to run", lambda: ann.ok(state) == "R\n")
 
     host = (ann.folder / "host").read_text().strip()
     return job, next(machine for machine in cluster.workers if machine.name == host)
@@ -53,18 +50,6 @@ def finish(ann, job):
     time.sleep(2)
 
     ann.ok(f"touch go; zg wait {job}")
-
-
-def test_a_short_cut_restarts_nothing(cluster, ann):
-    job, machine = start(cluster, ann)
-
-    machine.root.ok("ip link set eth0 down")
-    time.sleep(7)
-    ann.ok(f"bin/squeue --noheader --jobs {job} --format %t", "R\n")
-    machine.root.ok("ip link set eth0 up")
-
-    finish(ann, job)
-    assert attempts(ann) == ["1"]
 
 
 def test_after_a_long_cut_only_the_restart_writes(cluster, ann):

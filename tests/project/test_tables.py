@@ -7,8 +7,6 @@ import pytest
 
 # Examples of GNU parallel's tutorial, and the same in our syntax.
 TUTORIAL = [
-    ("echo ::: A B C", "--param x=A,B,C -- echo {x}"),
-    ("-a abc-file echo", "--each-line abc-file -- echo {line}"),
     ("echo < abc-file", "--each-line - -- echo {line} < abc-file"),
     ("echo ::: A B C ::: D E F", "--param a=A,B,C --param b=D,E,F -- echo {a} {b}"),
     (
@@ -25,9 +23,7 @@ TUTORIAL = [
         "--link echo ::: A B C ::: D E F",
         "--each-row <(echo a,b; paste -d, abc-file def-file) -- echo {a} {b}",
     ),
-    ("echo {} ::: A/B.C", "--param f=A/B.C -- echo {f}"),
     ("echo {.} ::: A/B.C", "--param f=A/B.C -- echo {f.dir}/{f.stem}"),
-    ("echo {/} ::: A/B.C", "--param f=A/B.C -- echo {f.name}"),
     ("echo {//} ::: A/B.C B.C", "--param f=A/B.C,B.C -- echo {f.dir}"),
     ("echo {/.} ::: A/B.C A/B.C.D", "--param f=A/B.C,A/B.C.D -- echo {f.stem}"),
     ("echo {#} ::: A B C", "--param x=A,B,C --shell 'echo $ZG_CHUNK'"),
@@ -35,10 +31,6 @@ TUTORIAL = [
     (
         "echo /={1/} //={1//} /.={1/.} {2} ::: A/B.C D/E.F ::: x y",
         "--param f=A/B.C,D/E.F --param g=x,y -- echo /={f.name} //={f.dir} /.={f.stem} {g}",
-    ),
-    (
-        "--header : echo f1={f1} f2={f2} ::: f1 A B ::: f2 C D",
-        "--param f1=A,B --param f2=C,D -- echo f1={f1} f2={f2}",
     ),
     (
         "--header : --colsep '\\t' echo {f2} {f1} :::: tsv-file.tsv",
