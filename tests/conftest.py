@@ -10,7 +10,7 @@ import pytest
 
 pytest.register_assert_rewrite("lab")
 
-from lab import Cluster, Host, TimedOut, capabilities  # noqa: E402
+from lab import KINDS, Cluster, Host, TimedOut, capabilities  # noqa: E402
 from lab.software import copy_file, copy_programs  # noqa: E402
 
 # The report of a failed test shows so many lines of each log.
@@ -33,9 +33,36 @@ def pytest_configure(config):
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 
+def pytest_generate_tests(metafunc):
+    if "kind" not in metafunc.fixturenames:
+        return
+
+    mark = metafunc.definition.get_closest_marker("kinds", pytest.mark.kinds("rootless").mark)
+    cases = list(mark.args)
+    for tier, kinds in mark.kwargs.items():
+        cases += [pytest.param(kind, marks=getattr(pytest.mark, tier)) for kind in kinds]
+    metafunc.parametrize("kind", cases, indirect=True, scope="session")
+
+
+def kind_of(item):
+    return item.callspec.params["kind"] if "kind" in item.fixturenames else ""
+
+
 def pytest_itemcollected(item):
     # xtask reads this from the JUnit file, to retry a case.
     item.user_properties.append(("nodeid", item.nodeid))
+    # One process runs a whole group, so the fixtures of a file start once.
+    item.add_marker(pytest.mark.xdist_group(f"{item.path.stem}-{kind_of(item)}"))
+
+    if item.get_closest_marker("slow"):
+        item.own_markers = [mark for mark in item.own_markers if mark.name != "ci"]
+        assert not item.get_closest_marker("ci"), f"{item.nodeid} is slow, but its file is `ci`"
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items):
+    """Sorts by kind, so that each process starts each shared cluster at most once."""
+    items.sort(key=lambda item: (kind_of(item), item.path))
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -72,11 +99,23 @@ def programs(pytestconfig):
         yield host.bin
 
 
-@pytest.fixture(scope="module")
-def cluster(request, programs):
-    """The cluster that the tests of a file share. An indirect parameter gives its options."""
-    with Cluster(programs, **getattr(request, "param", {})) as cluster:
+@pytest.fixture(scope="session")
+def kind(request):
+    """The kind of worker: a key of `KINDS`, from the marker `kinds`."""
+    return request.param
+
+
+@pytest.fixture(scope="session")
+def shared_cluster(programs, kind):
+    with Cluster(programs, **KINDS[kind]) as cluster:
         yield cluster
+
+
+@pytest.fixture
+def cluster(request, kind, start_cluster):
+    if request.node.get_closest_marker("own_cluster"):
+        return start_cluster(**KINDS[kind])
+    return request.getfixturevalue("shared_cluster")
 
 
 @pytest.fixture

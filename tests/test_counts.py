@@ -8,23 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from lab import Cluster
-
 MB = 1_000_000
 # Long enough that messages which are sent together are in flight together.
 DELAY = 0.02
 MODULES = 300
 
 
-@pytest.fixture(params=["root", "rootless"])
-def cluster(request, programs):
-    with Cluster(programs, workers=1, delay=0, rootless=request.param == "rootless") as cluster:
-        yield cluster
-
-
-def as_root(test):
-    """For what does not depend on the kind of the worker."""
-    return pytest.mark.parametrize("cluster", ["root"], indirect=True)(test)
+@pytest.fixture
+def cluster(start_cluster, kind):
+    return start_cluster(workers=1, delay=0, rootless=kind == "rootless")
 
 
 @contextmanager
@@ -89,7 +81,8 @@ def packages(ann):
     return packages
 
 
-@as_root
+@pytest.mark.slow
+@pytest.mark.kinds("root")
 def test_the_results_of_many_chunks_take_few_round_trips(cluster, ann):
     script = "echo $ZG_CHUNK | tee out; echo note >&2"
     ann.ok(f"zg submit --wait --no-input --name many --array 1-400 -- sh -c '{script}'")
@@ -107,6 +100,8 @@ def test_the_results_of_many_chunks_take_few_round_trips(cluster, ann):
     assert [path.read_text().strip() for path in sorted(ann.folder.glob("many/*/out"))] == numbers
 
 
+@pytest.mark.slow
+@pytest.mark.kinds("rootless", slow=["root"])
 def test_a_new_worker_fetches_the_neighbours_of_files_that_are_read(cluster, ann):
     (ann.folder / "pictures").mkdir()
     for number in range(200):
@@ -126,6 +121,8 @@ def test_a_new_worker_fetches_the_neighbours_of_files_that_are_read(cluster, ann
     assert many.content_round_trips <= 40
 
 
+@pytest.mark.ci
+@pytest.mark.kinds("rootless", slow=["root"])
 def test_a_worker_fetches_no_file_of_another_row(cluster, ann):
     (ann.folder / "rows").mkdir()
     for number in range(100):
@@ -138,6 +135,8 @@ def test_a_worker_fetches_no_file_of_another_row(cluster, ann):
     assert 20 * 110_000 < traffic.bytes_down < 23 * 110_000
 
 
+@pytest.mark.slow
+@pytest.mark.kinds("rootless", "root")
 def test_an_environment_is_compiled_once_and_a_warm_mount_is_silent(cluster, ann, packages):
     ann.notes("zg run -- python use.py", "compiling", ".venv")
     assert list(packages.glob("package299/__pycache__/inner.*.pyc"))
@@ -149,7 +148,8 @@ def test_an_environment_is_compiled_once_and_a_warm_mount_is_silent(cluster, ann
     assert "compiling" not in ann.succeeds("zg run -- python -c pass").error
 
 
-@as_root
+@pytest.mark.slow
+@pytest.mark.kinds("root")
 def test_a_new_worker_fetches_at_once_what_another_has_read(cluster, ann, packages):
     ann.ok("zg run --node worker1 --shell 'python use.py; sleep 1'")
 
@@ -159,7 +159,8 @@ def test_a_new_worker_fetches_at_once_what_another_has_read(cluster, ann, packag
     assert traffic.bytes_down < 12 * MB
 
 
-@as_root
+@pytest.mark.ci
+@pytest.mark.kinds("root")
 def test_an_edit_takes_few_round_trips_however_large_the_environment_is(cluster, ann, packages):
     ann.write({"small.py": "print(1)\n"})
     ann.ok("zg run -- python small.py")
@@ -173,7 +174,8 @@ def test_an_edit_takes_few_round_trips_however_large_the_environment_is(cluster,
     assert traffic.bytes_up < 0.1 * MB
 
 
-@as_root
+@pytest.mark.slow
+@pytest.mark.kinds("root")
 def test_text_travels_compressed_in_every_direction(cluster, ann):
     ann.ok("seq 1000000 > numbers")
     size = (ann.folder / "numbers").stat().st_size
@@ -186,6 +188,8 @@ def test_text_travels_compressed_in_every_direction(cluster, ann):
         assert traffic.bytes_up < size / 2 and traffic.bytes_down < size / 2
 
 
+@pytest.mark.slow
+@pytest.mark.kinds("rootless", "root")
 def test_chunks_that_add_a_file_share_their_overlay(ann):
     ann.write({"data": "hello\n"})
     # The overlay makes its own copy of a directory when something is first written there.
@@ -193,7 +197,8 @@ def test_chunks_that_add_a_file_share_their_overlay(ann):
     assert 1 <= len(set(births.splitlines())) <= 2
 
 
-@as_root
+@pytest.mark.slow
+@pytest.mark.kinds("root")
 def test_an_idle_worker_sends_only_heartbeats(cluster):
     with cluster.workers[0].link.measure() as traffic:
         time.sleep(5)

@@ -27,11 +27,12 @@ with lab.Cluster(pathlib.Path(sys.argv[1]), workers=1, delay=0) as cluster:
 """
 
 
-@pytest.mark.parametrize("kind", ["net", "mnt", "pid"])
-def test_each_machine_has_its_own_namespace(cluster, kind):
+@pytest.mark.ci
+@pytest.mark.parametrize("name", ["net", "mnt", "pid"])
+def test_each_machine_has_its_own_namespace(cluster, name):
     machines = [cluster.server, cluster.laptop, *cluster.workers]
-    found = {machine.root.ok(f"readlink -n /proc/self/ns/{kind}") for machine in machines}
-    assert len(found - {os.readlink(f"/proc/self/ns/{kind}")}) == 4
+    found = {machine.root.ok(f"readlink -n /proc/self/ns/{name}") for machine in machines}
+    assert len(found - {os.readlink(f"/proc/self/ns/{name}")}) == 4
 
 
 @pytest.mark.parametrize("is_bare", [False, True])
@@ -46,6 +47,7 @@ def test_no_machine_has_a_route_to_the_outside(cluster):
         machine.root.ok("ip route | cut -d ' ' -f 1", "10.77.0.0/24\n")
 
 
+@pytest.mark.kinds("rootless", ci=["root"])
 def test_ann_is_an_ordinary_user_with_an_ordinary_account(cluster, ann):
     ann.ok("id -un; id -Gn; grep -c 'CapEff:.0*$' /proc/self/status", "ann\nann\n1\n")
     ann.fails("zg user add eve", "operator")
@@ -69,9 +71,7 @@ def test_workers_cannot_see_the_files_of_the_server(cluster):
             machine.root.ok(f"test ! -e {path}")
 
 
-def test_a_rootless_worker_has_no_process_of_root(start_cluster):
-    cluster = start_cluster(workers=1, rootless=True)
-    ann = cluster.login("ann")
+def test_a_rootless_worker_has_no_process_of_root(cluster, ann):
     ann.write({"data": "hello\n"})
 
     ann.compare("cp data copy")
@@ -79,6 +79,7 @@ def test_a_rootless_worker_has_no_process_of_root(start_cluster):
     cluster.workers[0].root.ok("ps -o user= -p $(pgrep -d, ^zg) | sort -u", "ann\n")
 
 
+@pytest.mark.ci
 def test_an_input_crosses_both_links_once(start_cluster):
     cluster = start_cluster(workers=1, delay=0.02)
     ann = cluster.login("ann")
@@ -97,6 +98,7 @@ def test_an_input_crosses_both_links_once(start_cluster):
     assert cached.bytes_down < MB
 
 
+@pytest.mark.ci
 def test_a_link_delays_limits_and_counts_exactly(start_cluster):
     cluster = start_cluster(workers=0, delay=0.05)
     link = cluster.laptop.link
@@ -131,6 +133,7 @@ def test_a_link_delays_limits_and_counts_exactly(start_cluster):
     assert limited.seconds >= 0.6
 
 
+@pytest.mark.slow
 def test_a_closed_cluster_holds_no_threads_or_descriptors(programs):
     threads = set(threading.enumerate())
     descriptors = set(os.listdir("/proc/self/fd"))
@@ -142,6 +145,7 @@ def test_a_closed_cluster_holds_no_threads_or_descriptors(programs):
     assert len(os.listdir("/proc/self/fd")) <= len(descriptors)
 
 
+@pytest.mark.ci
 def test_commands_inherit_no_signals_input_or_variables(ann, monkeypatch):
     monkeypatch.setenv("ZG_CLUSTER", "/nowhere")
     handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
@@ -155,6 +159,7 @@ def test_commands_inherit_no_signals_input_or_variables(ann, monkeypatch):
     ann.ok("readlink /proc/self/fd/0; echo $ZG_CLUSTER", "/dev/null\n\n")
 
 
+@pytest.mark.ci
 def test_a_command_that_hangs_is_ended(ann):
     ann.timeout = 3
     with pytest.raises(TimedOut, match="took over 3 s"):
@@ -167,6 +172,7 @@ def test_a_failed_command_is_no_empty_answer(ann):
         until("no job is left", lambda: not ann.json("--cluster /nowhere job list", "jobs"))
 
 
+@pytest.mark.ci
 def test_programs_may_be_closed_to_other_users(tmp_path):
     tmp_path.chmod(0o700)
     (tmp_path / "zg").write_text("#!/bin/sh\necho hello\n")
@@ -180,7 +186,8 @@ def control_groups(node):
     return [path for path, _, _ in os.walk("/sys/fs/cgroup") if path.endswith(f"/zg-{node}")]
 
 
-@pytest.mark.parametrize("end", ["closed", "killed"])
+@pytest.mark.ci
+@pytest.mark.parametrize("end", [pytest.param("closed", marks=pytest.mark.slow), "killed"])
 def test_nothing_is_left_behind(programs, end):
     users = Path("/etc/passwd").read_text()
     command = [sys.executable, "-c", OWNER, programs]

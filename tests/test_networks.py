@@ -47,7 +47,10 @@ def run_a_job(head, node, laptop):
     assert "no problems" in ann.ok("zg doctor")
 
 
-@pytest.mark.parametrize("options", ["", "--address 10.1.0.1"])
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    "options", ["", pytest.param("--address 10.1.0.1", marks=pytest.mark.slow)]
+)
 def test_a_head_node_serves_its_public_and_its_private_network(add_machine, options):
     head, node, laptop = map(add_machine, ["head", "node", "laptop"])
     connect(head, laptop, "10.1.0.1/24", "10.1.0.2/24")
@@ -61,6 +64,7 @@ def test_a_head_node_serves_its_public_and_its_private_network(add_machine, opti
     run_a_job(head, node, laptop)
 
 
+@pytest.mark.ci
 def test_a_name_may_have_only_an_ipv6_address(add_machine):
     head, node, laptop = map(add_machine, ["head", "node", "laptop"])
     connect(head, laptop, "fd00:1::1/64", "fd00:1::2/64")
@@ -72,6 +76,7 @@ def test_a_name_may_have_only_an_ipv6_address(add_machine):
     run_a_job(head, node, laptop)
 
 
+@pytest.mark.ci
 def test_a_server_with_a_loopback_address_is_not_reachable_from_elsewhere(add_machine):
     head = add_machine("head")
     head.root.start("server", "zg server init --address 127.0.0.1", "ready:")

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from lab import Cluster, until
+from lab import Cluster, require_programs, until
 from lab.cluster import KINDS
 from lab.software import REPOSITORY
 
@@ -70,6 +70,7 @@ def test_zg_on_acts_like_ssh(ann):
     assert "Its members are: worker1 worker2" in ended.error
 
 
+@pytest.mark.ci
 def test_zg_on_leaves_the_list_of_a_loop_alone(ann):
     loop = "while read n; do zg on 1 echo $n; done"
     ended = run(ann, f"seq 2 | {loop}; seq 3 4 > /tmp/list; {loop} < /tmp/list")
@@ -85,11 +86,13 @@ def test_the_files_of_all_members_form_one_result(ann):
     ann.ok("grep -r . clash d same zg-* | sort | xargs", expected)
 
 
+@pytest.mark.ci
 def test_long_lines_of_members_stay_whole(ann):
     script = "for n in $(seq 20); do printf %0200000d 0 | tr 0 $ZG_NODE_RANK; echo; done"
     ann.ok(f"{RUN} --on-each sh -c '{script}' | sort | uniq | wc -c", "400002\n")
 
 
+@pytest.mark.slow
 def test_any_member_may_have_a_declared_output(ann):
     ann.ok(f"{RUN} --output big zg on 1 'seq 1000000 > big; touch other'")
     ann.ok("seq 1000000 | cmp - big && ls", "big\n")
@@ -107,6 +110,7 @@ def test_only_member_0_gets_piped_input(ann):
     ann.ok(f"seq 3 | {RUN} --on-each --stdin - wc -l", "3\n3\n")
 
 
+@pytest.mark.slow
 def test_an_array_of_gangs(ann):
     line = (
         "zg run --nodes 2 --array 1-40 --cpus 0.5 zg on 1 'echo $ZG_CHUNK.$ZG_NODE_RANK' | sort -n"
@@ -114,6 +118,7 @@ def test_an_array_of_gangs(ann):
     ann.ok(line, "".join(f"{number}.1\n" for number in range(1, 41)))
 
 
+@pytest.mark.ci
 def test_each_member_gets_its_own_checkpoint_back(ann):
     script = """
         cat $ZG_PREVIOUS_DIR/state && exit
@@ -124,6 +129,7 @@ def test_each_member_gets_its_own_checkpoint_back(ann):
     ann.ok(f"zg logs {job} | sort", "saved 0\nsaved 1\n")
 
 
+@pytest.mark.slow
 def test_a_member_that_has_not_saved_gets_its_older_checkpoint(ann):
     script = """case $ZG_ATTEMPT.$ZG_NODE_RANK in
         1.?|2.1) echo $ZG_NODE_RANK.$ZG_ATTEMPT > state;;
@@ -141,8 +147,10 @@ def test_a_cancel_ends_all_members(cluster, ann):
     cluster.workers[1].root.fails("pgrep -fx 'sleep 617'")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("library", ["openmpi", "mpich"])
 def test_mpirun_needs_no_options(ann, library):
+    require_programs(f"mpicc.{library}", f"mpirun.{library}")
     ann.write({"sum.c": SUM})
     ann.ok(f"mpicc.{library} sum.c -o sum")
     expected = "".join(f"rank {rank}, sum 6, member {rank // 2}\n" for rank in range(4))
@@ -166,6 +174,7 @@ def test_refusals_name_their_reasons(ann):
         ann.fails(f"{RUN} {option} true", f"--nodes cannot be used with {option.split()[0]}")
 
 
+@pytest.mark.ci
 def test_the_loss_of_a_member_is_no_failure_of_the_program(start_cluster):
     cluster = start_cluster(workers=1)
     second = cluster.join(cluster.add_machine("worker2"), "--cpus 1")
@@ -180,6 +189,8 @@ def test_the_loss_of_a_member_is_no_failure_of_the_program(start_cluster):
     ann.ok(f"zg wait {job} > /dev/null && zg logs {job}", "worker3\n")
 
 
+@pytest.mark.slow
+@pytest.mark.needs("mpirun.openmpi", "mpirun.mpich")
 def test_members_without_sandboxes_use_addresses(start_cluster):
     cluster = start_cluster(**KINDS["no_namespaces"])
     ann = cluster.login("ann")

@@ -4,6 +4,8 @@ import csv
 import json
 import random
 
+import pytest
+
 from lab import make_venv
 
 # Prints the line of the file `lines` that has the number of its chunk.
@@ -27,6 +29,7 @@ def table(ann, options=""):
     return list(csv.DictReader(ann.ok(f"zg table last {options}").splitlines()))
 
 
+@pytest.mark.slow
 def test_all_rows_are_sorted_by_number_and_those_without_one_come_last(ann):
     numbers = random.Random(1)
     losses = [numbers.uniform(-1, 1) * 10 ** numbers.randint(-9, 9) for _ in range(1200)]
@@ -53,6 +56,8 @@ def test_fields_keep_their_values_and_hide_no_other_column(ann):
     assert json.loads(row["deep"]) == line["deep"]
 
 
+@pytest.mark.ci
+@pytest.mark.needs("script")
 def test_a_terminal_gets_aligned_columns(ann):
     print_lines(ann, ['{"name": "a", "loss": 10}', '{"name": "longer", "loss": 9}'])
 
@@ -85,6 +90,7 @@ def test_the_commonest_error_comes_first_with_its_parameters(ann):
     ]
 
 
+@pytest.mark.slow
 def test_a_sample_is_named_and_covers_the_whole_job(ann):
     script = "test $ZG_CHUNK -le 400 && echo early >&2 || echo late >&2; exit 1"
     ann.fails(f"zg submit --wait --array 1-1600 --no-input --shell '{script}'")

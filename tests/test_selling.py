@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from lab import REPOSITORY, tutorial, until
 from lab.cluster import log_in
 
@@ -16,6 +18,8 @@ tar -cf nginx.tar config.json layer.tar manifest.json
 """
 
 
+@pytest.mark.ci
+@pytest.mark.needs("/bin/busybox", "crun")
 def test_the_page_as_written(start_cluster):
     page = (REPOSITORY / "doc/selling.md").read_text()
     assert page.count("```") == 2 * page.count("```console"), "a block would not be run"

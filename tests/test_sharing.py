@@ -31,6 +31,7 @@ def until_running(person, job, count):
     until(f"{count} chunks run", lambda: running() == count)
 
 
+@pytest.mark.ci
 def test_a_preempted_chunk_goes_on_from_its_files(cluster):
     ann, bob = cluster.login("ann"), cluster.login("bob")
     cluster.operator.ok("zg user limit bob --cpus 1")
@@ -45,6 +46,7 @@ def test_a_preempted_chunk_goes_on_from_its_files(cluster):
     bob.ok(f"zg logs {job}", "resumed\n")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("copied", [0, 6])
 def test_half_a_copy_does_not_replace_a_checkpoint(cluster, copied):
     ann = cluster.login("ann")
@@ -62,6 +64,7 @@ def test_half_a_copy_does_not_replace_a_checkpoint(cluster, copied):
     ann.ok("zg logs last", "the second\n2\n")
 
 
+@pytest.mark.slow
 def test_the_newest_of_many_checkpoints_is_passed_on(cluster):
     ann = cluster.login("ann")
     attempts = """test $ZG_ATTEMPT = 105 && exec cat $ZG_PREVIOUS_DIR/state
@@ -72,6 +75,7 @@ def test_the_newest_of_many_checkpoints_is_passed_on(cluster):
     ann.ok("zg run --retries 104 --retry-wait 0s -- sh work.sh", "104\n")
 
 
+@pytest.mark.slow
 def test_a_backfilled_chunk_cannot_delay_the_job_whose_room_it_uses(cluster):
     ann, bob = cluster.login("ann"), cluster.login("bob")
     endless = submit(bob, "-- sleep 1000")
@@ -88,6 +92,7 @@ def test_a_backfilled_chunk_cannot_delay_the_job_whose_room_it_uses(cluster):
     assert bob.json(f"chunk list {short}", "chunks")[0]["attempt"] == 2
 
 
+@pytest.mark.ci
 def test_a_worker_sets_its_worth_and_what_its_gpus_keep(cluster):
     node = cluster.add_machine("gpus")
     node.root.write({node.bin / "nvidia-smi": NVIDIA_SMI})
@@ -111,6 +116,7 @@ def test_a_worker_sets_its_worth_and_what_its_gpus_keep(cluster):
         bob.ok(f"zg cancel {job}")
 
 
+@pytest.mark.ci
 def test_those_who_wait_learn_that_a_budget_has_stopped_the_job(cluster):
     ann = cluster.login("ann")
     ann.start("run", "zg run --shell 'echo started; sleep 1000'", "started")

@@ -52,6 +52,7 @@ def finish(ann, job):
     ann.ok(f"touch go; zg wait {job}")
 
 
+@pytest.mark.ci
 def test_after_a_long_cut_only_the_restart_writes(cluster, ann):
     job, machine = start(cluster, ann)
 

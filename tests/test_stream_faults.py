@@ -38,6 +38,7 @@ def kill_each_server(cluster):
         )
 
 
+@pytest.mark.slow
 def test_a_gigabyte_arrives_unchanged_while_its_relay_is_killed(cluster, ann):
     client = ann.spawn("exec zg -q run -- sha256sum", stdin=PIPE, stdout=PIPE)
     digest, noise = hashlib.sha256(), os.urandom(2 * PIECE_SIZE)
@@ -81,6 +82,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_calls_and_their_files_survive_the_loss_of_servers_and_of_a_worker(cluster, ann):
     ann.activate(make_venv(cluster.laptop.folder / "venv"))
     ann.write({"sweep.py": SWEEP})
@@ -99,6 +101,7 @@ def test_calls_and_their_files_survive_the_loss_of_servers_and_of_a_worker(clust
     assert program.wait(120) == 0, ann.log("sweep")
 
 
+@pytest.mark.slow
 def test_a_file_is_sent_after_the_loss_of_the_only_server_known_at_the_submit(start_cluster):
     cluster = start_cluster(workers=1)
     ann = cluster.login("ann")

@@ -30,6 +30,7 @@ def test_its_commands_stay_the_same_from_a_laptop_that_reaches_only_ssh(programs
             step.run(ann)
 
 
+@pytest.mark.ci
 def test_the_readme_from_a_laptop_that_reaches_only_ssh(programs):
     with SshSite(programs, hosts=3, only_ssh=True) as site:
         ann = site.ann

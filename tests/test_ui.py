@@ -40,9 +40,9 @@ FIND_CHILD = "pgrep -f 'ui --[s]ocket'"
 
 
 @pytest.fixture(scope="module")
-def mal(cluster):
+def mal(shared_cluster):
     """Another user of Ann's laptop."""
-    mal = cluster.laptop.shell("mal", "mal")
+    mal = shared_cluster.laptop.shell("mal", "mal")
     mal.write({"get": GET, "listen": LISTEN})
     return mal
 

@@ -42,6 +42,7 @@ def lines_of(output):
     return dict(re.findall(r"^(\S+): (.*)", output, re.M))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [{}, {"shares_home": True, "only_ssh": True}],
@@ -174,6 +175,7 @@ def test_another_name_or_a_shared_home_hides_no_cluster(start_site):
     assert names(ann, "master") == ["h1-master"] and len(names(ann, "worker")) == 2
 
 
+@pytest.mark.ci
 def test_a_purge_deletes_all_that_is_ours_and_nothing_else(start_site):
     site = start_site(2)
     ann = site.ann
@@ -211,6 +213,7 @@ def test_a_server_that_forwards_nothing_is_not_called_lost(start_site):
     assert up.code == 1 and "forwarding" in up.error and "purge" not in up.error, up
 
 
+@pytest.mark.needs("sudo")
 @pytest.mark.slow
 def test_a_machine_that_fails_is_named_and_the_others_go_on(start_site):
     site = start_site(4)
@@ -259,6 +262,7 @@ def test_a_machine_that_fails_is_named_and_the_others_go_on(start_site):
     assert site.traces() == before
 
 
+@pytest.mark.ci
 def test_without_hosts_it_stays_on_loopback_until_a_machine_is_added(start_site):
     site = start_site(1)
     ann = site.ann
@@ -279,6 +283,7 @@ def test_without_hosts_it_stays_on_loopback_until_a_machine_is_added(start_site)
     assert listening() == set()
 
 
+@pytest.mark.ci
 def test_a_user_and_a_worker_come_through_ssh(start_site, programs):
     site = start_site(1, only_ssh=True)
     ann = site.ann

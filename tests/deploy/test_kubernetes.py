@@ -10,7 +10,6 @@ import re
 import shutil
 import socket
 import threading
-import tomllib
 from contextlib import contextmanager
 
 import pytest
@@ -20,7 +19,7 @@ from lab import REPOSITORY, CommandFailed, stop, until
 pytestmark = pytest.mark.packages
 
 NODE = "10.99.0.1"
-VERSION = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+VERSION = re.search(r'^version = "(.*)"', (REPOSITORY / "Cargo.toml").read_text(), re.M)[1]
 ALLOC = (
     f"zg alloc kubernetes --image ziggurat:{VERSION} --cpus 1 --mem 1G --time 1m --max 3 "
     "--idle 10s --interval 2s"

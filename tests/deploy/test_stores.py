@@ -155,8 +155,8 @@ class Hdfs:
         self.shell.ok(f"{self.java}.fs.FsShell -get /{prefix} {directory}")
 
 
-@pytest.mark.parametrize("kind", [SeaweedFS, Hdfs])
-def test_a_store_holds_inputs_and_results(site, kind):
+@pytest.mark.parametrize("store_class", [SeaweedFS, Hdfs])
+def test_a_store_holds_inputs_and_results(site, store_class):
     prepare(site)
     site.replace_file("/etc/hosts", f"127.0.0.1 localhost {site.name}\n")
     dev = DevCluster(site, "--workers 3 --cpus 2 --no-borrow")
@@ -170,7 +170,7 @@ def test_a_store_holds_inputs_and_results(site, kind):
         (local / f"raw/{number}.csv").write_bytes(os.urandom(200_000))
     for name, size in [("deep/er/large.bin", 30 << 20), ("deep/empty", 0), ("deep/ä+b=c.txt", 9)]:
         (local / "raw" / name).write_bytes(os.urandom(size))
-    store = kind(site)
+    store = store_class(site)
     store.upload(local / "raw", "raw")
 
     imports(ann, store, local)

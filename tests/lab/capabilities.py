@@ -1,5 +1,6 @@
 """Skips tests for which this computer lacks a program, a Python package or a kernel feature."""
 
+import getpass
 import os
 import shutil
 import subprocess
@@ -87,6 +88,9 @@ def restart_as_root(*paths):
     """Restarts this program as root of a user namespace, in which `paths` remain visible."""
     paths = [*paths, Path.home(), Path.cwd(), Path(sys.prefix), Path(sys.base_prefix)]
     homes = {path.parts[2] for path in paths if Path("/home") in path.parents and path.exists()}
+
+    # pytest names its temporary directory after the user, and root's may exist already.
+    os.environ["LOGNAME"] = getpass.getuser()
 
     script = Path(__file__).with_name("user_namespace.sh")
     command = ["bash", script, " ".join(homes), sys.executable, *sys.orig_argv[1:]]

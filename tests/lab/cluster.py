@@ -27,6 +27,8 @@ KINDS = {
     "no_namespaces": {"rootless": True, "lacks": ["namespaces"]},
     "container": {"lacks": ["namespaces", "fuse", "cgroups"]},
 }
+# The kinds that cannot mount a workspace, and copy it.
+COPYING = ["no_fuse", "no_overlay", "no_namespaces", "container"]
 # The space that a storage node keeps free.
 RESERVED_MIB = 136
 

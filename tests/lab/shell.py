@@ -211,7 +211,7 @@ class Person(Shell):
 
     @contextmanager
     def session(self, operator):
-        """At its end, stops the commands started on the machine since, and the jobs of all users."""
+        """A context at whose end the machine's new commands and all jobs are stopped."""
         earlier = len(self.machine.processes)
         yield self
 

@@ -84,6 +84,7 @@ def person(visitor, dev):
     assert visitor.complaints() == []
 
 
+@pytest.mark.ci
 def test_signs_in(visitor, dev):
     visitor.browser.get(dev.url)
     visitor.find("dialog", "Access token")
@@ -95,6 +96,8 @@ def test_signs_in(visitor, dev):
     assert refused and all("401" in complaint for complaint in refused), refused
 
 
+@pytest.mark.slow
+@pytest.mark.needs("/bin/busybox", "crun")
 def test_runs_an_image(person, dev):
     dev.operator.ok(MAKE_IMAGE)
 
@@ -130,7 +133,11 @@ def test_runs_an_image(person, dev):
     person.sees("No images yet")
     person.press("link", "1")
 
+    # The task's view may have reloaded just after the removal.
+    assert all("/task/1/" in it and "404" in it for it in person.complaints())
 
+
+@pytest.mark.ci
 def test_submits_a_job_and_follows_its_output(person):
     person.press("link", "Run")
     person.fill(Command="sh -c 'for i in 1 2 3; do echo line $i; sleep 0.3; done'", Name="talk")
@@ -138,6 +145,7 @@ def test_submits_a_job_and_follows_its_output(person):
     person.sees("talk", "line 1\nline 2\nline 3", "finished")
 
 
+@pytest.mark.ci
 def test_looks_at_what_a_job_made(person):
     person.press("link", "Run")
     picture = (
@@ -170,6 +178,7 @@ def submit_a_job_that_fails_once(person):
     person.sees("finished", "\n100%\nred\ntry 2")
 
 
+@pytest.mark.slow
 def test_reads_the_log_of_each_attempt(person):
     submit_a_job_that_fails_once(person)
 
@@ -184,6 +193,7 @@ def test_reads_the_log_of_each_attempt(person):
     person.until("filtered log", lambda: log.text == "try 1")
 
 
+@pytest.mark.slow
 def test_submits_a_job_again_with_a_change(person):
     submit_a_job_that_fails_once(person)
     person.press("link", "Submit again")
@@ -205,6 +215,7 @@ def test_submits_a_job_again_with_a_change(person):
     person.sees("fast", "finished")
 
 
+@pytest.mark.slow
 def test_looks_at_a_graph(person, dev):
     dev.operator.write({"map.toml": MAP})
     dev.operator.ok("zg submit --file map.toml")
@@ -237,6 +248,7 @@ def test_looks_at_a_graph(person, dev):
     person.sees("Part of graph", "Starts after", f"success of {number + 1}")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "name, view, withheld, shown",
     [
@@ -268,6 +280,7 @@ def test_sees_a_job_end_while_a_response_is_under_way(person, dev, name, view, w
     person.until(f"end of {name}", lambda: re.search(shown, person.text()))
 
 
+@pytest.mark.slow
 def test_sees_the_last_minutes_after_a_reload(person):
     person.press("link", "Ziggurat")
     samples = (
@@ -288,6 +301,7 @@ def test_sees_the_last_minutes_after_a_reload(person):
     assert all("api/v1/events" in complaint for complaint in person.complaints())
 
 
+@pytest.mark.ci
 def test_cancels_a_job(person):
     person.press("link", "Run")
     person.fill(Command="sleep 1000", Array="1-40")
@@ -300,6 +314,7 @@ def test_cancels_a_job(person):
     person.sees("40 canceled")
 
 
+@pytest.mark.ci
 def test_opens_every_view(person):
     for name in ["Jobs", "Files"]:
         person.press("link", name)
@@ -324,6 +339,7 @@ def test_opens_every_view(person):
     person.browser.execute_script(f"{load}.then(() => null)", names)
 
 
+@pytest.mark.ci
 def test_sees_that_the_gateway_is_down_and_later_the_result(person, dev):
     person.press("link", "Run")
     with dev.operator.machine.hold() as wait:

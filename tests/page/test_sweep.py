@@ -94,6 +94,7 @@ def test_the_best_parameters_and_the_commonest_error_need_no_scrolling(site, per
     assert in_sight(person, ".sortable img") and in_sight(person, ".scatter circle")
 
 
+@pytest.mark.ci
 def test_values_are_not_rounded_into_other_ones(site, person):
     site.ann.write(
         {"line": '{"seed": 9223372036854775809, "acc": 0.999996, "near": 0.99999999999}'}
@@ -123,6 +124,7 @@ def submit_again(person, ann, **changes):
     return old, newest_job(ann)
 
 
+@pytest.mark.slow
 def test_each_job_of_the_readme_is_submitted_again_unchanged(site, person):
     ann = site.ann
     shutil.copytree(REPOSITORY / "examples/first-project", ann.folder, dirs_exist_ok=True)
@@ -144,6 +146,7 @@ def test_each_job_of_the_readme_is_submitted_again_unchanged(site, person):
     assert new["spec"] == old["spec"] | {"name": "other"}
 
 
+@pytest.mark.ci
 def test_a_graph_shows_its_error_and_no_estimate(site, person):
     site.ann.write({"steps.toml": GRAPH})
     number = site.ann.ok("zg -q submit --file steps.toml").split()[0]
@@ -154,6 +157,7 @@ def test_a_graph_shows_its_error_and_no_estimate(site, person):
     site.ann.ok(f"zg cancel {number}")
 
 
+@pytest.mark.ci
 def test_the_other_views_work_with_her_key(site, person):
     site.ann.write({"upload.txt": "no image"})
     person.press("link", "Files")

@@ -120,7 +120,14 @@ def viewer(dev, made):
         yield viewer
 
 
-@pytest.fixture(params=["ann-phone", "ann-desktop", "operator-phone", "operator-desktop"])
+@pytest.fixture(
+    params=[
+        "ann-phone",
+        "operator-desktop",
+        pytest.param("ann-desktop", marks=pytest.mark.slow),
+        pytest.param("operator-phone", marks=pytest.mark.slow),
+    ]
+)
 def person(request, viewer, dev, ann):
     name, device = request.param.split("-")
     token = dev.token if name == "operator" else ann.ok("zg token new").strip()
@@ -132,6 +139,7 @@ def person(request, viewer, dev, ann):
     assert viewer.complaints() == []
 
 
+@pytest.mark.ci
 def test_sees_whose_jobs_there_are_and_why_they_wait(person, made):
     person.opens("jobs")
     person.has_row(f"^{made.next} next true ann waiting the workers are busy")
@@ -152,6 +160,7 @@ def test_sees_whose_jobs_there_are_and_why_they_wait(person, made):
     )
 
 
+@pytest.mark.ci
 def test_sees_what_a_job_asks_for_and_uses(person, made):
     person.opens(
         f"jobs/{made.busy}",
@@ -165,6 +174,7 @@ def test_sees_what_a_job_asks_for_and_uses(person, made):
     assert person.buttons() & changes == (changes if person.is_operator else set())
 
 
+@pytest.mark.ci
 def test_sees_shares_and_what_is_free(person):
     for view in ("usage", ""):
         person.opens(view, "Shares")
@@ -197,6 +207,7 @@ def dots(person):
     )
 
 
+@pytest.mark.ci
 def test_sees_a_sweep(person, made):
     person.opens(
         f"jobs/{made.sweep}",
@@ -210,6 +221,7 @@ def test_sees_a_sweep(person, made):
 
 
 # This takes long, so each person does it at one of the widths.
+@pytest.mark.slow
 @pytest.mark.parametrize("person", ["ann-phone", "operator-desktop"], indirect=True)
 def test_sorts_and_filters_the_sweep(person, made):
     person.opens(f"jobs/{made.sweep}", "210 chunks")
@@ -241,6 +253,7 @@ def test_sorts_and_filters_the_sweep(person, made):
         )
 
 
+@pytest.mark.ci
 def test_sees_errors_and_output(person, made, dev):
     person.opens(f"jobs/{made.sweep}/7", "Failed: It exited with code 3.", "lr=0.1, seed=7")
     person.until("error", lambda: person.texts("pre") == ["the loss is NaN"])
@@ -257,6 +270,7 @@ def test_sees_errors_and_output(person, made, dev):
         person.opens(f"jobs/{made.slurm}/5", f"Standard output goes to the file {file}")
 
 
+@pytest.mark.ci
 def test_sees_files_by_name_and_changes_only_own_tasks(person):
     person.opens("files")
     named = person.texts("tbody a[download]")
@@ -276,6 +290,7 @@ def test_sees_files_by_name_and_changes_only_own_tasks(person):
     person.opens("run", "Submit")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("person", ["operator-desktop"], indirect=True)
 def test_cancels_the_job_of_another_account(person, ann):
     waiting = submit(ann, "--require site=north --cpus 2 -- true")
@@ -285,6 +300,7 @@ def test_cancels_the_job_of_another_account(person, ann):
     person.sees("1 canceled")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("person", ["ann-desktop"], indirect=True)
 def test_changes_nothing_with_a_token_for_reading(person, made, dev, ann):
     person.sign_in(dev.url, ann.ok("zg token new read").strip(), "ann, read only")

@@ -127,4 +127,6 @@ class Visitor:
     def complaints(self):
         """Returns the new messages of the browser's console."""
         entries = self.browser.execute("getLog", {"type": "browser"})["value"]
+        # The browser's own start page complains about a machine without a network.
+        entries = [entry for entry in entries if not entry["message"].startswith("chrome://")]
         return [f"{entry['level']}: {entry['message']}" for entry in entries]

@@ -7,6 +7,8 @@ import pytest
 
 from lab import until
 
+pytestmark = pytest.mark.kinds("rootless", slow=["root"])
+
 RANDOM = "cat /proc/sys/kernel/random/uuid"
 
 
@@ -66,6 +68,7 @@ def test_a_thousand_files_and_one_more_run_one_chunk(ann):
     )
 
 
+@pytest.mark.ci
 def test_each_part_of_a_key_runs_the_chunks_that_have_it(ann):
     ann.write(
         {
@@ -144,6 +147,8 @@ COUNT = f'#!/bin/sh\nwc -l < "$1" > lines; {RANDOM}\n'
 COUNT_LINE = "zg run --cache --each-file 'data/*.csv' -- ./count {file}"
 
 
+@pytest.mark.slow
+@pytest.mark.needs("git")
 def test_everyday_events_run_only_new_work(ann):
     ann.write({f"data/{number}.csv": f"{number}\n" for number in range(10, 16)})
     ann.write({"count": COUNT, "README.md": "1", "later.py": "import lib", "lib.py": ""})
@@ -209,6 +214,7 @@ def test_python_depends_on_the_names_beside_its_script_and_on_its_environment(an
         runs.explains(reason)
 
 
+@pytest.mark.slow
 def test_programs_and_files_outside_the_project_count(ann, cluster):
     ann.write({"../tools/bin/tool": f"#!/bin/sh\n{RANDOM}\n", "../common/module": "1"})
     ann.profile = "PATH=~/tools/bin:/var/lib/lab/bin:$PATH; "
@@ -241,6 +247,7 @@ def test_programs_and_files_outside_the_project_count(ann, cluster):
         runs.explains(f"{name} changed")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [
@@ -296,6 +303,7 @@ def test_files_of_the_worker_count_if_only_a_script_names_them(ann, cluster, opt
         runs.explains(f"the worker's /var/lib/named/{shown} changed")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "script"),
     [
@@ -324,6 +332,7 @@ def test_a_script_names_a_file_of_the_worker_and_no_other(ann, cluster, options,
         runs.expect(count, f"zg run --cache {options} ./read.sh")
 
 
+@pytest.mark.slow
 def test_a_script_finds_what_is_new_on_the_worker(ann, cluster):
     def on_workers(command):
         for machine in cluster.workers:
@@ -347,6 +356,7 @@ def test_a_script_finds_what_is_new_on_the_worker(ann, cluster):
         ann.ok("zg run --cache -- ./find.sh", expected)
 
 
+@pytest.mark.slow
 def test_of_hundreds_of_samples_on_the_worker_only_the_changed_ones_run(ann, cluster):
     def on_workers(command):
         for machine in cluster.workers:
@@ -363,6 +373,7 @@ def test_of_hundreds_of_samples_on_the_worker_only_the_changed_ones_run(ann, clu
     runs.expect(21, line)
 
 
+@pytest.mark.slow
 def test_a_file_of_the_worker_that_changes_during_a_run_is_read_again(ann, cluster):
     def install(text):
         for machine in cluster.workers:
@@ -379,6 +390,7 @@ def test_a_file_of_the_worker_that_changes_during_a_run_is_read_again(ann, clust
     ann.ok("zg run --cache -- ./read.sh", "newer\n")
 
 
+@pytest.mark.slow
 def test_a_run_is_not_reused_if_a_file_names_too_many_paths_of_the_worker(ann):
     ann.write({"sheet.csv": "".join(f"{n},/var/lib/sample-{n}\n" for n in range(1001))})
     runs = Runs(ann)
@@ -400,6 +412,7 @@ def test_a_run_that_has_asked_for_a_file_is_reused(ann):
         runs.expect(count, f"{event}; zg run --cache -- ./read.sh")
 
 
+@pytest.mark.slow
 def test_small_runs_and_a_refresh_do_not_hide_a_large_run(ann):
     runs = Runs(ann)
     line = f"zg run --cache --shell ': hide {{n}}; {RANDOM}' --param n="
@@ -416,6 +429,7 @@ def test_small_runs_and_a_refresh_do_not_hide_a_large_run(ann):
     ann.ok("zg logs last.2", refreshed)
 
 
+@pytest.mark.ci
 def test_a_file_that_was_read_puts_the_variables_that_it_mentions_into_the_key(ann):
     ann.write({"seed.sh": "echo $ZG_CHUNK", "share.sh": "echo $ZG_CHUNK/$ZG_CHUNK_COUNT"})
     for values, expected in [("b", "1\n"), ("a,b", "1\n2\n")]:
@@ -428,6 +442,7 @@ def test_a_file_that_was_read_puts_the_variables_that_it_mentions_into_the_key(a
         runs.expect(count, f"zg run --cache --param x={values} --shell ': unread; {RANDOM}'")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [
@@ -465,6 +480,8 @@ tar -czf "$OLDPWD/code.tar.gz" .; tar -cJf "$OLDPWD/code.tar.xz" .
 cd -; ! grep -q ZG_CHUNK app.pyz code.tar.*"""
 
 
+@pytest.mark.needs("xz")
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [
@@ -487,6 +504,7 @@ def test_the_number_counts_if_the_program_that_reads_it_is_compressed(ann, optio
         ann.ok(f"zg run -k --cache --param x={values} {options}", expected)
 
 
+@pytest.mark.slow
 def test_resuming_refuses_moved_rows_if_a_compressed_program_reads_the_number(ann):
     ann.ok(PACK)
     ann.ok("zg run --param x=b -- ./app.pyz")
@@ -494,6 +512,7 @@ def test_resuming_refuses_moved_rows_if_a_compressed_program_reads_the_number(an
     ann.fails("zg run --resume --param x=a,b -- ./app.pyz", "other numbers now")
 
 
+@pytest.mark.slow
 def test_compressed_files_without_the_word_let_rows_move(ann):
     ann.write({"code/__main__.py": "import uuid; print(uuid.uuid4())"})
     ann.ok("python3 -m zipapp --compress code && seq 99999 | gzip > numbers.gz")
@@ -504,6 +523,7 @@ def test_compressed_files_without_the_word_let_rows_move(ann):
         runs.expect(1, f"zg run --cache --param x={values} --shell '{script}'")
 
 
+@pytest.mark.slow
 def test_a_path_of_the_worker_counts_however_it_is_named(ann, cluster):
     for content in ["1", "22"]:
         for machine in cluster.workers:
@@ -529,6 +549,7 @@ def test_a_result_that_was_made_from_a_checkpoint_is_not_reused(ann):
     assert "a previous attempt" in ann.ok("zg explain last")
 
 
+@pytest.mark.ci
 def test_a_link_on_the_worker_counts_by_its_target(ann, cluster):
     for version in ["1", "2"]:
         for machine in cluster.workers:
@@ -539,6 +560,7 @@ def test_a_link_on_the_worker_counts_by_its_target(ann, cluster):
         ann.ok("zg run --cache -- cat /var/lib/lab/current", f"{version}\n")
 
 
+@pytest.mark.ci
 def test_numbers_are_in_the_key_of_a_row_only_if_they_are_used(ann):
     ann.profile = "PATH=/var/lib/unused/bin:$PATH; "
     runs = Runs(ann)
@@ -583,6 +605,8 @@ def test_only_successes_are_reused_and_only_on_request(ann, cluster):
         ann.fails(f"zg run --cache {option} -- true", "--cache cannot be used with")
 
 
+@pytest.mark.ci
+@pytest.mark.kinds("rootless", slow=["root", "no_overlay", "no_namespaces"])
 def test_one_changed_sample_runs_one_chunk_of_each_stage(ann):
     ann.write({f"samples/{number}.txt": f"sample {number}\n" for number in range(20)})
     stages = [
@@ -614,6 +638,7 @@ def test_one_changed_sample_runs_one_chunk_of_each_stage(ann):
     run(1, 0, 0)
 
 
+@pytest.mark.ci
 def test_a_fetched_result_counts_when_another_command_reads_it(ann):
     runs = Runs(ann)
     for word in ["first", "second"]:
@@ -651,6 +676,7 @@ def test_a_fetched_result_counts_when_another_command_reads_it(ann):
     ann.ok("wc -l < count", "4\n")
 
 
+@pytest.mark.kinds("rootless", ci=["root"])
 def test_editing_the_script_of_the_last_stage_repeats_only_that_stage(ann):
     ann.write({f"samples/{number}.txt": f"sample {number}\n" for number in range(5)})
     ann.write({"first.sh": f'rev "$1" > reversed; {RANDOM}', "last.sh": f"cat all/*/*; {RANDOM}"})

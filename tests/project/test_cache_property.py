@@ -1,11 +1,13 @@
 """After any sequence of edits, a cached run prints what an uncached one prints.
 
 The workers stay warm, and all files have the same size and often the same time. `CACHE_SEED` and
-`CACHE_STEPS` choose another sequence.
+`CACHE_STEPS` choose another sequence for the slow case.
 """
 
 import os
 import random
+
+import pytest
 
 SEED = int(os.environ.get("CACHE_SEED", "1"))
 STEPS = int(os.environ.get("CACHE_STEPS", "15"))
@@ -65,7 +67,10 @@ def change(choose, files):
     )
 
 
-def test_each_cached_run_equals_the_uncached_one(ann, cluster):
+@pytest.mark.parametrize("steps", [5, pytest.param(STEPS, marks=pytest.mark.slow)])
+@pytest.mark.kinds("rootless", slow=["root", "no_overlay", "no_namespaces"])
+@pytest.mark.needs("git")
+def test_each_cached_run_equals_the_uncached_one(ann, cluster, steps):
     files = FILES if cluster.lacks else FILES + OUTER_FILES
     choose = random.Random(SEED)
     ann.write({**PROGRAMS, **{name: "A = 0\n" for name in files if name != "made"}})
@@ -80,7 +85,7 @@ def test_each_cached_run_equals_the_uncached_one(ann, cluster):
 
     history = []
     reused = 0
-    for _ in range(STEPS):
+    for _ in range(steps):
         history += [change(choose, files) for _ in range(choose.randint(1, 2))]
         ann.run("; ".join(history[-2:]))
 
@@ -91,4 +96,4 @@ def test_each_cached_run_equals_the_uncached_one(ann, cluster):
         reused += ann.json("job info last", "job")["reused"]
 
     assert reused > 0, "nothing was compared"
-    print(f"{reused} of {STEPS * len(lines)} chunks were reused")
+    print(f"{reused} of {steps * len(lines)} chunks were reused")

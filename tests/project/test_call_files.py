@@ -4,7 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from lab import make_venv
+from lab import COPYING, make_venv
+
+pytestmark = pytest.mark.kinds("rootless", slow=["root", *COPYING])
 
 PROGRAMS = Path(__file__).with_name("programs") / "files"
 POOL = "from concurrent.futures import ProcessPoolExecutor as Executor"
@@ -14,8 +16,15 @@ OURS = (
 )
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
-    "name", ["current_data.py", "late_programs.py", "many_locks.py", "odd_files.py"]
+    "name",
+    [
+        "current_data.py",
+        pytest.param("late_programs.py", marks=pytest.mark.slow),
+        pytest.param("many_locks.py", marks=pytest.mark.slow),
+        pytest.param("odd_files.py", marks=pytest.mark.slow),
+    ],
 )
 def test_calls_see_and_leave_the_same_files(ann, cluster, name):
     ann.activate(make_venv(ann.home / "venv"))

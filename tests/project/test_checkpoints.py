@@ -2,6 +2,10 @@
 
 import pytest
 
+from lab import COPYING
+
+pytestmark = pytest.mark.kinds("rootless", slow=["root", *COPYING])
+
 # The first attempt is killed with its rows in the journal. The second closes the database.
 DATABASE = """
 import os, sqlite3, sys
@@ -18,6 +22,7 @@ os._exit(attempt < 3)
 """
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("database", ["./db", "data/new/db"])
 def test_a_database_does_not_get_its_old_journal_back(ann, database):
     # A new directory gets its watch a moment after it was created.
@@ -32,6 +37,10 @@ def test_a_database_does_not_get_its_old_journal_back(ann, database):
     ann.ok("zg logs last", "1 2 3\n")
 
 
+@pytest.mark.kinds(
+    "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
+)
+@pytest.mark.needs("git")
 def test_only_files_that_an_attempt_has_deleted_are_gone(ann):
     attempts = """case $ZG_ATTEMPT in
         1) mkdir todo old swapped; echo 1 > input

@@ -2,6 +2,8 @@
 
 import pytest
 
+pytestmark = pytest.mark.kinds("no_namespaces", slow=["no_fuse", "no_overlay"])
+
 
 @pytest.fixture
 def large_rows(ann):
@@ -10,12 +12,14 @@ def large_rows(ann):
     ann.ok("for name in a b c; do yes $name | head -c 12M > d/$name.bin; done")
 
 
+@pytest.mark.ci
 def test_each_chunk_has_the_files_of_all_small_rows(ann):
     ann.write({"d/a": "1\n", "d/b": "2\n"})
 
     ann.ok("zg run -k --each-file 'd/*' --shell 'cat d/* 2>/dev/null | wc -l'", "2\n2\n")
 
 
+@pytest.mark.slow
 def test_the_large_files_of_other_rows_are_listed_as_they_are(ann, large_rows):
     script = "find d -type f -printf '%p %s %T@\\n' | sort; cat d/notes; ls d | wc -l\n"
     ann.write({"list.sh": script})
@@ -26,12 +30,14 @@ def test_the_large_files_of_other_rows_are_listed_as_they_are(ann, large_rows):
     assert not (ann.home / "got").exists()
 
 
+@pytest.mark.slow
 def test_each_of_many_large_rows_gets_its_own_file(ann):
     ann.ok("mkdir d; head -c 40000000 /dev/urandom | split -b 200000 - d/")
 
     ann.ok("zg run -k --each-file 'd/*' -- cksum {file}", ann.ok("cksum d/*"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "use",
     [
@@ -53,6 +59,7 @@ def test_a_chunk_that_uses_the_large_file_of_another_row_fails(ann, large_rows, 
     assert "mark" in results and "b.bin" not in results
 
 
+@pytest.mark.slow
 def test_the_renamed_file_of_another_row_is_no_result(ann, large_rows):
     ann.write({"use.sh": "mkdir renamed; mv d/*.bin renamed\n"})
 
@@ -62,6 +69,7 @@ def test_the_renamed_file_of_another_row_is_no_result(ann, large_rows):
     assert "renamed/a.bin" in results and "renamed/b.bin" not in results
 
 
+@pytest.mark.slow
 def test_the_cure_for_the_files_of_other_rows_works(ann, large_rows):
     line = "--each-file 'd/*.bin' --shell 'cat d/*.bin | cksum'"
 
@@ -69,6 +77,7 @@ def test_the_cure_for_the_files_of_other_rows_works(ann, large_rows):
     ann.ok(f"zg run --input d {line}", ann.ok("cat d/*.bin | cksum") * 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "use, missing",
     [
@@ -91,6 +100,7 @@ def test_a_chunk_that_uses_the_rest_of_the_home_fails(ann, use, missing):
     ann.fails("zg run -- sh use.sh", f"no copy of {ann.home}/{missing}.")
 
 
+@pytest.mark.slow
 def test_a_command_that_names_a_directory_outside_the_project_is_refused(cluster, ann):
     ann.write({"../data/deep/a": "1\n"})
 
@@ -99,6 +109,8 @@ def test_a_command_that_names_a_directory_outside_the_project_is_refused(cluster
         ann.ok("zg run --input ~/data --shell 'find ~/data -type f | wc -l'", "1\n")
 
 
+@pytest.mark.needs("make")
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line, script",
     [
@@ -134,6 +146,7 @@ def test_a_script_that_examines_the_rest_of_the_home_is_refused(ann, line, scrip
     ann.fails(f"zg run {line}", "outside the project: send them with --input", str(ann.home))
 
 
+@pytest.mark.slow
 def test_a_walk_from_the_home_is_refused(ann):
     ann.write({"../data/a": "1\n"})
 
@@ -141,6 +154,7 @@ def test_a_walk_from_the_home_is_refused(ann):
     ann.fails("cd && zg run --shell 'du -sb data'", "--input")
 
 
+@pytest.mark.slow
 def test_a_script_may_examine_what_is_copied(cluster, ann):
     script = "# find ~/data\nfind . -name a; stat -c %s d/a; cd ..\n"
     ann.write({"../data/a": "1\n", "d/a": "2\n", "use.sh": script, "out.sh": "find ../data\n"})
@@ -150,6 +164,8 @@ def test_a_script_may_examine_what_is_copied(cluster, ann):
         ann.ok("zg run --input ~/data -- sh out.sh", ann.ok("sh out.sh"))
 
 
+@pytest.mark.needs("make")
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [
@@ -169,6 +185,7 @@ def test_a_mention_of_a_walker_refuses_no_job(ann, line):
     ann.ok(f"zg run -- {line}", ann.ok(line))
 
 
+@pytest.mark.slow
 def test_the_cure_for_a_refused_script_works(ann):
     ann.write({"../data/a": "1\n", "use.sh": "find ~/data 2> /dev/null || echo hidden\n"})
 
@@ -177,24 +194,28 @@ def test_the_cure_for_a_refused_script_works(ann):
     ann.ok("zg run -- sh use.sh", "hidden\n")
 
 
+@pytest.mark.slow
 def test_a_command_may_name_the_home(ann):
     ann.write({"../data/a": "1\n"})
 
     ann.ok("zg run --shell 'cd ~ && ls $HOME'", ann.ok("ls ~"))
 
 
+@pytest.mark.slow
 def test_a_pattern_in_the_home_does_not_count_nothing(ann):
     ann.write({"../data/a": "1\n", "count.sh": "ls $1 | wc -l\n"})
 
     ann.fails('zg run -- sh count.sh "$HOME/data/*"', str(ann.home))
 
 
+@pytest.mark.slow
 def test_a_copy_of_a_placeholder_is_no_result(ann):
     ann.write({"../data/a": "1\n", "use.sh": "cp -P ~/data copy\n"})
 
     ann.fails("zg run -- sh use.sh", "'copy' is not kept")
 
 
+@pytest.mark.ci
 def test_the_file_of_a_row_is_an_ordinary_file(ann):
     ann.write({"d/a": "1\n", "d/b": "2\n", "other": "3\n"})
 
@@ -202,12 +223,15 @@ def test_the_file_of_a_row_is_an_ordinary_file(ann):
     ann.ok("zg run --each-file 'd/*' --input '{file}:again' -- gzip {file}")
 
 
+@pytest.mark.slow
 def test_a_script_with_the_path_of_the_home_fails(ann):
     ann.write({"../data/a": "1\n", "use.sh": f"cat {ann.home}/data/a || echo default\n"})
 
     ann.fails("zg run -- sh use.sh", str(ann.home))
 
 
+@pytest.mark.own_cluster
+@pytest.mark.slow
 def test_the_cures_for_the_rest_of_the_home_work(cluster, ann):
     ann.write({"../data/a": "1\n", "use.sh": "cat ~/data/a 2>/dev/null || echo default\n"})
 
@@ -226,6 +250,7 @@ def test_the_cures_for_the_rest_of_the_home_work(cluster, ann):
     ann.ok("zg run -- sh use.sh", "default\n")
 
 
+@pytest.mark.slow
 def test_a_chunk_ends_as_soon_as_it_has_missed_a_file(ann):
     ann.write({"../data/a": "1\n", "use.sh": "cat ~/data/a; sleep 20; echo late\n"})
 
@@ -234,12 +259,15 @@ def test_a_chunk_ends_as_soon_as_it_has_missed_a_file(ann):
     assert "no copy of" in ended.error and not ended.output, ended
 
 
+@pytest.mark.ci
 def test_a_chunk_that_misses_a_file_does_not_fail_the_next(ann):
     ann.write({"../data/a": "1\n", "use.sh": "[ $ZG_CHUNK != 2 ] || cat ~/data/a; true\n"})
 
     ann.fails("zg run --node worker1 --jobs 1 --array 1-4 -- sh use.sh", "1 of 4 chunks")
 
 
+@pytest.mark.needs("git")
+@pytest.mark.slow
 def test_the_home_has_its_names_the_project_and_the_settings_of_git(ann):
     ann.write({"../data/a": "1\n", "../.gitconfig": "[user]\nname = Ann\n", "file": "2\n"})
     script = f"ls ~; cat ~/'{ann.folder.name}'/file; git config user.name; cat ~/absent; true\n"
@@ -248,6 +276,7 @@ def test_the_home_has_its_names_the_project_and_the_settings_of_git(ann):
     ann.ok("zg run -- sh look.sh", ann.ok("sh look.sh"))
 
 
+@pytest.mark.ci
 def test_what_a_chunk_writes_to_the_home_is_its_result_alone(ann):
     ann.write({"../.gitconfig": "#\n", "../data/a": ""})
     ann.write({"write.sh": "cat ~/.gitconfig ~/new; echo $1 | tee ~/new >> ~/.gitconfig\n"})
@@ -259,6 +288,7 @@ def test_what_a_chunk_writes_to_the_home_is_its_result_alone(ann):
     ann.ok(f"ls -A {home}; cat {home}/.gitconfig", ".gitconfig\nnew\n#\n3\n")
 
 
+@pytest.mark.slow
 def test_a_directory_beside_a_project_in_tmp_is_not_missed_silently(ann):
     ann.ok("mkdir /tmp/near /tmp/next; echo 1 > /tmp/next/file")
     ann.ok("echo 'cat ../next/file; true' > /tmp/near/use.sh")
@@ -266,6 +296,7 @@ def test_a_directory_beside_a_project_in_tmp_is_not_missed_silently(ann):
     ann.fails("cd /tmp/near && zg run -- sh use.sh", "no copy of /tmp/next.")
 
 
+@pytest.mark.slow
 def test_large_rows_outside_the_project_have_their_neighbours(cluster, ann, large_rows):
     ann.ok("mv d ../d")
     ann.write({"use.sh": 'cksum "$1"; ls ../d; ls -go ../d/*.bin | cut -d" " -f3\n'})

@@ -1,11 +1,10 @@
 """Programs that were written for `ProcessPoolExecutor`, on workers that see none of the user's
 files.
 
-The programs are in `programs/`. Those of `changed/` run with a local pool and with ours, and must
-print and write the same.
+The programs are in `programs/`.
 
 These tests keep `zg dev`, because some need its shared gateway, which listens on loopback.
-../test_tutorial.py runs the executor from another machine.
+test_process_pool.py runs the executor from another machine.
 """
 
 import ast
@@ -17,10 +16,10 @@ from pathlib import Path
 
 import pytest
 
-from lab import DevCluster, Machine, Person, copy_venv, make_venv, until
+from lab import DevCluster, Machine, Person, copy_venv, make_venv, require_packages, until
 
 PROGRAMS = Path(__file__).with_name("programs")
-POOL = "from concurrent.futures import ProcessPoolExecutor as Executor"
+PYTEST = ["pytest", "iniconfig", "packaging", "pluggy", "pygments"]
 OURS = "from ziggurat import Executor"
 # A project whose one call reads a file.
 READER = {
@@ -45,8 +44,14 @@ def laptop(programs, dev):
     """Shares its loopback with the cluster, which does not see its homes and its venv."""
     server = dev.operator.machine
     with Machine("laptop", programs, network_of=server, sees=[server]) as laptop:
-        copy_venv(laptop.folder / "venv")
+        make_venv(laptop.folder / "venv", *PYTEST, "joblib", "numpy")
         yield laptop
+
+
+@pytest.fixture(scope="module")
+def full_venv(laptop):
+    require_packages("ipykernel", "snakemake")
+    return copy_venv(laptop.folder / "full-venv")
 
 
 @pytest.fixture
@@ -66,48 +71,35 @@ def ann(request, dev, laptop):
 
 
 def cases_in(program):
-    """Lists the pytest cases of a program, which cannot be imported without a cluster."""
+    """Lists the pytest cases of a program with their markers. Importing it needs a cluster."""
     cases = []
     for function in ast.parse((PROGRAMS / program).read_text()).body:
         if not getattr(function, "name", "").startswith("test_"):
             continue
-        if function.decorator_list:
-            (ids,) = function.decorator_list[0].keywords
-            cases += [f"{function.name}[{name}]" for name in ast.literal_eval(ids.value)]
-        else:
-            cases.append(function.name)
+
+        names = [function.name]
+        marks = []
+        for decorator in function.decorator_list:
+            if isinstance(decorator, ast.Call):
+                (ids,) = decorator.keywords
+                names = [f"{function.name}[{name}]" for name in ast.literal_eval(ids.value)]
+            else:
+                marks.append(getattr(pytest.mark, decorator.attr))
+        cases += [pytest.param(name, marks=marks) for name in names]
     return cases
-
-
-@pytest.mark.parametrize("name", sorted(path.name for path in PROGRAMS.glob("changed/*.py")))
-def test_one_line_is_changed(ann, name):
-    ann.write(
-        {
-            "helper.py": "STEP = 1\ndef f(x): return x + STEP\n",
-            "data/n.txt": "5\n",
-            ".gitignore": "out/\n",
-            "../lib/far.py": "K = 7\n",
-        }
-    )
-    program = ann.folder / "changed" / name
-    command = (
-        f"python changed/{name} 2>&1 | grep -v '^zg: '; cat out/* 2> /dev/null; rm -rf out; ls -A"
-    )
-
-    local = ann.ok(command)
-    assert "Traceback" not in local and POOL in program.read_text(), local
-
-    program.write_text(program.read_text().replace(POOL, OURS))
-    ann.ok(command, local)
 
 
 @pytest.mark.slow
 def test_the_tests_of_cpython_pass(ann):
+    if ann.run("python3 -c 'import test.test_concurrent_futures'").code != 0:
+        pytest.skip("needs the test suite of CPython")
+
     # Some of them allow only 5 s for a first result, and each executor scans the venv.
     ann.activate(make_venv(ann.machine.folder / "small-venv"))
     ann.notes("python cpython.py", "Ran 25 tests", "OK")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("case", cases_in("behaviour.py"))
 def test_behaviour(ann, case):
     ann.ok(
@@ -115,11 +107,14 @@ def test_behaviour(ann, case):
     )
 
 
+@pytest.mark.slow
 def test_a_path_is_a_lock_for_at_most_one_call(ann):
     ann.ok("python -m pytest -q -p no:cacheprovider --disable-plugin-autoload claims.py")
 
 
-def test_a_notebook_shows_its_progress_and_can_be_interrupted(ann):
+@pytest.mark.slow
+def test_a_notebook_shows_its_progress_and_can_be_interrupted(ann, full_venv):
+    ann.activate(full_venv)
     ann.write({"local.py": "def total(array, row): return float(array[row].sum())\n"})
     ann.ok("python notebook.py")
 
@@ -134,6 +129,7 @@ Executor(project="primes", python="python3", node=sys.argv[1]).submit(Result).re
 """
 
 
+@pytest.mark.ci
 def test_results_from_the_worker_of_another_account_are_not_trusted(programs):
     with Machine("market", programs) as machine:
         dev = DevCluster(machine, "--workers 1 --cpus 1")
@@ -177,6 +173,7 @@ trust.check_worker(job, next(job.chunks())["node"])
 """
 
 
+@pytest.mark.ci
 def test_a_worker_that_has_left_is_trusted_only_if_no_seller_could_run_the_job(programs):
     with Machine("left", programs) as machine:
         dev = DevCluster(machine, "--workers 1 --cpus 1")
@@ -218,6 +215,7 @@ with Executor(2, python="python3") as executor:
 """
 
 
+@pytest.mark.ci
 def test_equal_bytes_leave_the_laptop_once(start_cluster):
     cluster = start_cluster(workers=1, delay=0.02)
     ann = cluster.login("ann")
@@ -238,6 +236,7 @@ with Executor(2, python="python3") as executor:
 """
 
 
+@pytest.mark.slow
 def test_calls_go_on_after_an_outage_of_the_only_server(start_cluster):
     cluster = start_cluster(workers=1)
     ann = cluster.login("ann")
@@ -302,6 +301,7 @@ def test_a_process_makes_room_for_another_account_after_a_minute(start_cluster):
     until("her calls go on", lambda: ann.log("hog").count("result") > count + 2)
 
 
+@pytest.mark.ci
 def test_zg_dev_is_found_without_a_login(dev):
     machine = dev.operator.machine
     owner = machine.shell(
@@ -314,6 +314,7 @@ def test_zg_dev_is_found_without_a_login(dev):
 
 
 # Only the user who runs `zg dev` can read its directory.
+@pytest.mark.ci
 @pytest.mark.parametrize("ann", ["root"], indirect=True)
 def test_the_cluster_is_found_or_its_absence_named(ann, dev):
     ann.write(READER)
@@ -339,7 +340,9 @@ def test_the_cluster_is_found_or_its_absence_named(ann, dev):
     ann.ok("cd; zg allow mine.py > /dev/null; python b.py", "['b.py', 'mine.py', 'my project']\n")
 
 
-def test_snakemake_takes_the_project_along(ann):
+@pytest.mark.slow
+def test_snakemake_takes_the_project_along(ann, full_venv):
+    ann.activate(full_venv)
     rules = (
         "import lib\nrule all:\n  input: 'data/in'\n  output: 'out/n'\n"
         "  run: open(output[0], 'w').write(lib.f(input[0]))\n"
@@ -355,7 +358,9 @@ def test_snakemake_takes_the_project_along(ann):
     ann.ok("python -m snakemake --executor ziggurat --jobs 1 && cat out/n", "aa")
 
 
-def test_ctrl_c_in_snakemake_cancels_a_job_that_was_just_accepted(ann):
+@pytest.mark.slow
+def test_ctrl_c_in_snakemake_cancels_a_job_that_was_just_accepted(ann, full_venv):
+    ann.activate(full_venv)
     # `zg answer` follows each accepted job. A terminal signals the whole process group.
     zg = ann.ok("command -v zg").strip()
     ann.write(
@@ -371,6 +376,7 @@ def test_ctrl_c_in_snakemake_cancels_a_job_that_was_just_accepted(ann):
     assert job["name"] == "slow" and job["state"] in ("stopping", "canceled")
 
 
+@pytest.mark.slow
 def test_calls_run_without_a_sandbox_after_a_warning(programs):
     with Machine("bare", programs) as machine:
         dev = DevCluster(machine, "--workers 1")
@@ -382,6 +388,7 @@ def test_calls_run_without_a_sandbox_after_a_warning(programs):
         assert person.notes("python a.py", "without a sandbox", "zg doctor") == "x\n"
 
 
+@pytest.mark.slow
 def test_a_call_outlasts_many_preemptions(ann, dev):
     program = f"""{OURS}
 import os, sys

@@ -2,6 +2,10 @@
 
 import pytest
 
+from lab import COPYING
+
+pytestmark = pytest.mark.kinds("rootless", slow=["root", *COPYING])
+
 # Runs its arguments in turns on members 0 and 1. Like a barrier, it uses a connection of its own.
 TURNS = """#!/usr/bin/python3 -I
 import os, socket, sys, time
@@ -87,6 +91,7 @@ def run(ann, script, options=""):
     return ann.run(f"zg run --nodes 2 {options} ./job.sh")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", WRONG)
 def test_a_script_that_misses_a_change_fails(ann, case):
     script, error = WRONG[case]
@@ -94,6 +99,7 @@ def test_a_script_that_misses_a_change_fails(ann, case):
     assert ended.code != 0 and error in ended.error, ended
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", WRONG_TURNS)
 def test_a_program_that_misses_a_change_after_a_barrier_fails(ann, case):
     turns, error = WRONG_TURNS[case]
@@ -101,6 +107,7 @@ def test_a_program_that_misses_a_change_after_a_barrier_fails(ann, case):
     assert ended.code != 0 and error in ended.error, ended
 
 
+@pytest.mark.slow
 def test_an_old_copy_outside_the_folder_counts_too(cluster, ann):
     ann.write({"../settings/file": "old\n"})
     script = "set -e; echo new > ../settings/file; zg on 1 cat ../settings/file"
@@ -111,6 +118,7 @@ def test_an_old_copy_outside_the_folder_counts_too(cluster, ann):
         assert f"has opened the old '{ann.home}/settings/file'" in ended.error
 
 
+@pytest.mark.ci
 def test_reading_before_a_change_and_changing_everywhere_are_right(ann):
     script = """
         chmod 700 tool; : <> tool; zg on 1 ./tool
@@ -122,12 +130,14 @@ def test_reading_before_a_change_and_changing_everywhere_are_right(ann):
     assert "Members share" not in ended.error
 
 
+@pytest.mark.slow
 def test_all_may_load_a_checkpoint_that_one_replaces_later(ann):
     save = """'time.sleep(2); P("data/deep/file").write_text("new")'"""
     ended = run(ann, f"./turns {READ} {READ} {save}", "--on-each")
     assert ended.code == 0 and "Members share" not in ended.error, ended
 
 
+@pytest.mark.slow
 def test_a_file_that_is_open_may_be_replaced_by_a_rename(ann):
     replace = """'time.sleep(2); os.rename("tool", "data/deep/file")'"""
     ended = run(
@@ -136,27 +146,32 @@ def test_a_file_that_is_open_may_be_replaced_by_a_rename(ann):
     assert ended.code == 0, ended
 
 
+@pytest.mark.slow
 def test_a_common_file_that_is_removed_still_gets_a_warning(ann):
     ended = run(ann, "echo 1 >> all; zg on 1 'echo 2 >> all'; cat all; rm all")
     assert "member 0 has read its own 'all', without what member 1" in ended.error, ended
 
 
+@pytest.mark.slow
 def test_a_program_that_only_member_0_has_built_is_named(ann):
     ended = run(ann, "cp tool built; zg on 1 ./built")
     assert ended.code != 0 and "only member 0 has 'built'" in ended.error, ended
 
 
+@pytest.mark.ci
 def test_a_job_without_inputs_is_watched_too(ann):
     script, error = WRONG["parts"]
     ann.fails(f'zg run --nodes 2 --no-input sh -c "{script}"', error)
 
 
+@pytest.mark.slow
 def test_each_member_may_unpack_an_input(ann):
     ann.ok("seq 3 | gzip > z.gz")
     ended = run(ann, "gunzip z.gz; zg on 1 gunzip z.gz")
     assert ended.code == 0 and "Members share" not in ended.error, ended
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "script",
     [

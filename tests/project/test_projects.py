@@ -7,7 +7,9 @@ import shutil
 
 import pytest
 
-from lab import REPOSITORY
+from lab import COPYING, REPOSITORY
+
+pytestmark = pytest.mark.kinds("rootless", slow=["root", *COPYING])
 
 PACKAGE = (
     '[build-system]\nrequires = ["setuptools"]\nbuild-backend = "setuptools.build_meta"\n'
@@ -33,6 +35,7 @@ def pinned(name):
     )
 
 
+@pytest.mark.kinds("root", "rootless", "no_fuse", "no_overlay", "no_namespaces")
 @pytest.mark.slow
 def test_a_venv_with_numpy_and_editable_packages(ann):
     ann.write(
@@ -95,6 +98,7 @@ def test_a_venv_with_numpy_and_editable_packages(ann):
 
 
 # It downloads the newest builds from conda-forge.
+@pytest.mark.kinds("root", "rootless", *COPYING)
 @pytest.mark.tools
 def test_a_conda_environment(ann):
     if not shutil.which("micromamba"):
@@ -149,6 +153,10 @@ def test_an_environment_that_a_job_has_built(ann):
         ann.ok(f"zg run --software job:build/env {command}", "hi\n")
 
 
+@pytest.mark.kinds(
+    "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
+)
+@pytest.mark.needs("make", "cc")
 def test_make_rebuilds_what_was_edited(ann):
     ann.write(
         {
@@ -172,6 +180,8 @@ def test_make_rebuilds_what_was_edited(ann):
     ann.compare("make none", code=2)
 
 
+@pytest.mark.ci
+@pytest.mark.needs("Rscript")
 def test_an_r_script_with_a_library_of_functions(ann):
     script = (
         'source("R/lib.R"); x <- read.csv("data.csv"); print(f(x$a)); message(getwd()); '
@@ -184,6 +194,8 @@ def test_an_r_script_with_a_library_of_functions(ann):
     ann.ok("zg run --cpus 2 -- Rscript -e 'library(parallel); cat(getOption(\"mc.cores\"))'", "2")
 
 
+@pytest.mark.slow
+@pytest.mark.needs("Rscript")
 def test_a_library_of_r_in_the_home(cluster, ann):
     package = "Package: mine\nVersion: 1.0\nTitle: Mine\nDescription: Mine.\nLicense: MIT\n"
     ann.write({"../mine/DESCRIPTION": package, "../mine/NAMESPACE": "export(f)\n"})
@@ -197,6 +209,8 @@ def test_a_library_of_r_in_the_home(cluster, ann):
         assert "42" in ann.compare("Rscript -e 'mine::f()'")
 
 
+@pytest.mark.ci
+@pytest.mark.needs("sqlite3")
 def test_sqlite_leaves_results_only_if_it_writes(ann):
     ann.ok(
         "mkdir db; sqlite3 db/big.db 'create table t as select value, "
@@ -212,6 +226,7 @@ def test_sqlite_leaves_results_only_if_it_writes(ann):
     )
 
 
+@pytest.mark.kinds("rootless", ci=["root"], slow=COPYING)
 def test_a_wrapper_script_finds_its_neighbours(ann):
     wrapper = '#!/bin/sh\ncd "$(dirname "$0")"; echo "$0"; pwd -P; ls; . ./lib.sh\n'
     ann.write(
@@ -248,6 +263,7 @@ def test_a_wrapper_script_finds_its_neighbours(ann):
     ann.ok("PATH=~/bin:$PATH zg run -- sort", "mine\n")
 
 
+@pytest.mark.needs("git")
 def test_no_command_has_to_name_its_files(ann):
     ann.write(
         {
@@ -271,6 +287,8 @@ def test_no_command_has_to_name_its_files(ann):
     assert ".venv" in ann.compare("./w.sh")
 
 
+@pytest.mark.ci
+@pytest.mark.kinds("no_namespaces", slow=["root", "rootless", "no_fuse", "no_overlay", "container"])
 def test_a_worker_that_cannot_mount_takes_only_whole_projects(cluster, ann):
     ann.write({"small": "s\n", "../data/a": "a\n", ".env": "A=1"})
     ann.ok("mkdir large; truncate -s 300M large/data; zg allow ~/data")
@@ -287,6 +305,9 @@ def test_a_worker_that_cannot_mount_takes_only_whole_projects(cluster, ann):
     assert ended.code != 0 and ("home" in ended.error or "sandbox" in ended.error), ended
 
 
+@pytest.mark.kinds(
+    "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
+)
 def test_a_file_that_is_saved_in_the_home_is_never_lost(cluster, ann):
     ann.write({"save.sh": "echo m > ~/model\n"})
     ann.ok("zg run --get got -- sh save.sh")
@@ -299,6 +320,9 @@ def test_a_file_that_is_saved_in_the_home_is_never_lost(cluster, ann):
         ann.ok(f"cat got/.zg/root{ann.home}/java", "j\n")
 
 
+@pytest.mark.kinds(
+    "rootless", ci=["no_namespaces"], slow=["root", "no_fuse", "no_overlay", "container"]
+)
 def test_an_absolute_link_into_the_project_never_dangles(cluster, ann):
     ann.write({"d/a": "1\n"})
     ann.ok('ln -s "$PWD/d" data')

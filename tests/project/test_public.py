@@ -11,7 +11,7 @@ import pytest
 
 from lab.software import REPOSITORY, copy_tree
 
-pytestmark = pytest.mark.public
+pytestmark = [pytest.mark.public, pytest.mark.kinds("root", "rootless")]
 
 COMMIT = "git add -A && git -c user.name=ann -c user.email=ann@example.org commit -qm import"
 SACRED_EXAMPLE = """from sacred import Experiment

@@ -9,23 +9,25 @@ import pytest
 
 from lab import until
 
+pytestmark = pytest.mark.kinds("rootless", slow=["root"])
+
 
 @pytest.mark.parametrize(
     "line",
     [
         "seq 5 | {run} wc -l",
         "{run} sort < words",
-        "(read first; {run} cat) < words",
-        "(sleep 2; echo late) | {run} cat",
-        "{run} cat <<< text",
+        pytest.param("(read first; {run} cat) < words", marks=pytest.mark.ci),
+        pytest.param("(sleep 2; echo late) | {run} cat", marks=pytest.mark.ci),
+        pytest.param("{run} cat <<< text", marks=pytest.mark.ci),
         "true | {run} wc -c",
-        "seq 3000000 | {run} sha256sum",
-        "seq 1000000 | {run} cat | {run} sha256sum",
+        pytest.param("seq 3000000 | {run} sha256sum", marks=pytest.mark.ci),
+        pytest.param("seq 1000000 | {run} cat | {run} sha256sum", marks=pytest.mark.ci),
         "yes | {run} head -2",
-        "{run} cat /dev/stdin < words",
-        "seq 3 | {run} sh -c 'cat /dev/stdin'",
-        "{run} head -c 3 < /dev/zero | od -c",
-        "while read word; do {run} echo $word; done < words",
+        pytest.param("{run} cat /dev/stdin < words", marks=pytest.mark.ci),
+        pytest.param("seq 3 | {run} sh -c 'cat /dev/stdin'", marks=pytest.mark.ci),
+        pytest.param("{run} head -c 3 < /dev/zero | od -c", marks=pytest.mark.ci),
+        pytest.param("while read word; do {run} echo $word; done < words", marks=pytest.mark.ci),
         "cat words | while read word; do {run} echo $word; done",
     ],
 )
@@ -42,7 +44,10 @@ def test_a_closed_pipe_ends_zg_quietly_and_with_it_the_job(ann):
     until("the job has ended", lambda: not ann.json("job list", "jobs"))
 
 
-@pytest.mark.parametrize("command", ["submit --wait", "run --array 1-300"])
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    "command", ["submit --wait", pytest.param("run --array 1-300", marks=pytest.mark.slow)]
+)
 def test_input_that_cannot_be_streamed_fails_only_its_readers(ann, command):
     ann.ok(f"seq 5 | zg {command} -- true")
 
@@ -50,6 +55,7 @@ def test_input_that_cannot_be_streamed_fails_only_its_readers(ann, command):
     assert "--stdin" in ann.ok("zg job logs --stderr last 2>&1")
 
 
+@pytest.mark.ci
 def test_a_lost_client_is_not_the_end_of_the_input(ann):
     client = ann.start("run", "zg run -- sh -c 'read a; echo $a; cat; echo end'", stdin=PIPE)
     client.stdin.write(b"first\n")
@@ -61,6 +67,7 @@ def test_a_lost_client_is_not_the_end_of_the_input(ann):
     assert "end" not in ann.ok("zg job logs last")
 
 
+@pytest.mark.ci
 def test_a_new_attempt_gets_the_same_bytes_or_fails(ann):
     run = "zg -q run --retries 1 -- sh -c 'sha256sum > sum; [ $ZG_ATTEMPT = 2 ] && cat sum'"
     ann.ok("seq 10000000 > large")
@@ -88,6 +95,7 @@ except KeyboardInterrupt:
 """
 
 
+@pytest.mark.kinds("rootless", ci=["root"])
 def test_ctrl_c_reaches_the_program_and_its_files_come_back(ann):
     ann.write({"train.py": SAVER})
     client = ann.start("train", "zg run --get . -- python3 train.py", "working")
@@ -99,6 +107,7 @@ def test_ctrl_c_reaches_the_program_and_its_files_come_back(ann):
     ann.ok("cat checkpoint", "saved")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("options", ["", "--array 1-2"])
 def test_ctrl_c_ends_a_loop_of_the_shell(ann, options):
     loop = f"for _ in 1 2; do zg run {options} -- sleep 1000; done"
@@ -110,6 +119,7 @@ def test_ctrl_c_ends_a_loop_of_the_shell(ann, options):
     assert shell.wait(60) == -signal.SIGINT
 
 
+@pytest.mark.ci
 def test_ctrl_c_ends_a_loop_even_if_the_program_has_to_be_killed(ann):
     ann.write({"deaf.sh": "trap '' INT; echo deaf; sleep 1000\n"})
     loop = "for _ in 1 2; do zg run --grace 1s -- sh deaf.sh; done"
@@ -148,6 +158,8 @@ def tmux(ann):
     ann.run("tmux -S ~/tmux kill-server")
 
 
+@pytest.mark.ci
+@pytest.mark.needs("tmux", "vim")
 def test_a_debugger_and_an_editor_work_in_a_terminal(ann, tmux):
     ann.write({"a.py": "x = 6\nbreakpoint()\nraise SystemExit(x)\n", "notes": "old line\n"})
 
@@ -161,6 +173,8 @@ def test_a_debugger_and_an_editor_work_in_a_terminal(ann, tmux):
     ann.ok("cat notes", "old line\nnew\n")
 
 
+@pytest.mark.ci
+@pytest.mark.needs("tmux")
 def test_a_shell_has_the_view_and_ends_with_its_terminal(ann, tmux):
     ann.write({"data": "hello\n"})
 
@@ -189,6 +203,7 @@ def test_a_shell_in_a_failed_chunk_has_its_inputs_variables_and_remains(ann):
     assert lines[:3] == ["left 2", "1", "5 2"] and lines[3] != "laptop"
 
 
+@pytest.mark.kinds("rootless", ci=["root"])
 def test_only_the_owner_attaches_to_a_running_chunk(ann, cluster):
     job = ann.ok("zg -q submit -- sh -c 'echo secret > f; echo up; sleep 1000'").strip()
     until("it runs", lambda: "up" in ann.run(f"zg job logs {job}").output)
@@ -202,6 +217,9 @@ def test_only_the_owner_attaches_to_a_running_chunk(ann, cluster):
     bob.fails(f"zg job shell {job} -- cat f")
 
 
+@pytest.mark.ci
+@pytest.mark.kinds("rootless", "root")
+@pytest.mark.needs("curl")
 def test_a_port_of_the_chunk_comes_to_this_computer_for_its_owner(ann, cluster):
     ann.ok("seq 1000000 > page")
     serve = "python3 -m http.server --bind 127.0.0.1 8123"

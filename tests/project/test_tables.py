@@ -60,6 +60,8 @@ TUTORIAL = [
 ]
 
 
+@pytest.mark.ci
+@pytest.mark.needs("parallel", "perl")
 @pytest.mark.parametrize("theirs, ours", TUTORIAL, ids=[theirs for theirs, _ in TUTORIAL])
 def test_the_tutorial_of_gnu_parallel(ann, theirs, ours):
     odd = 'a  b\nit\'s; "x" $(false) `false` *\n\n\\n {line} %{CHUNK}\n'
@@ -77,6 +79,8 @@ def test_the_tutorial_of_gnu_parallel(ann, theirs, ours):
     ann.ok(f"zg run -k {ours}", expected)
 
 
+@pytest.mark.slow
+@pytest.mark.kinds("rootless", slow=["root", "no_overlay", "no_namespaces"])
 def test_each_chunk_gets_the_files_of_its_row(ann):
     names = [
         "it's; x.avi",
@@ -197,6 +201,7 @@ def test_a_resumed_job_names_the_inputs_that_have_changed(ann):
     assert ann.notes(f"zg run --resume {command}", "were made before in/a changed") == "1\n2\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "now", "changed"),
     [
@@ -223,6 +228,8 @@ def test_a_resumed_job_warns_of_changes_that_concern_all_chunks(ann, before, now
     assert ("warning" in ended.error) == bool(changed), ended
 
 
+@pytest.mark.slow
+@pytest.mark.needs("make")
 @pytest.mark.parametrize("command", ["sh large", "make -s -f all.mk"])
 def test_a_resumed_job_names_the_file_that_uses_the_number_whatever_it_is_called(ann, command):
     name = "large" if "large" in command else "seed.mk"
@@ -236,6 +243,7 @@ def test_a_resumed_job_names_the_file_that_uses_the_number_whatever_it_is_called
     ann.ok(f"zg run --resume --param a=x,y -- {command}")
 
 
+@pytest.mark.slow
 def test_a_resumed_job_warns_of_a_program_that_it_cannot_search(ann):
     ann.ok("zg run --name maker --shell 'echo echo > made.sh'")
     options = "--input job:maker -- sh maker/made.sh"
@@ -244,6 +252,7 @@ def test_a_resumed_job_warns_of_a_program_that_it_cannot_search(ann):
     ann.notes(f"zg run --resume --param a=x,y {options}", "another $ZG_CHUNK.", "another job")
 
 
+@pytest.mark.slow
 def test_a_resumed_job_keeps_no_result_that_depends_on_the_size_of_the_array(ann):
     ann.write({"share.sh": "seq 6 | split -n r/$ZG_CHUNK/$ZG_CHUNK_COUNT"})
     for before, now in [("--array 1-2", "--array 1-3"), ("--param a=x,y", "--param a=x,y,z")]:
@@ -251,12 +260,14 @@ def test_a_resumed_job_keeps_no_result_that_depends_on_the_size_of_the_array(ann
         ann.fails(f"zg run --resume {now} -- sh share.sh", "had 2 chunks", "$ZG_CHUNK_COUNT")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("options", ["-I @ -- echo {a} @", "--chunk-env 'S=%{CHUNK}' -- true"])
 def test_a_resumed_job_refuses_moved_rows_if_an_option_uses_their_numbers(ann, options):
     ann.ok(f"zg run --param a=y {options}")
     ann.fails(f"zg run --resume --param a=x,y {options}", "other numbers")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("directory", ["new", "mine", "."])
 def test_a_get_names_what_an_earlier_array_has_left(ann, directory):
     ann.ok("mkdir mine; touch mine/notes; zg run --get unrelated -- touch r")
@@ -281,6 +292,7 @@ def test_a_resumed_job_finds_its_rows_by_their_values(ann):
     ann.fails("zg run --resume --param s=1-3 --shell 'echo $ZG_CHUNK'", "other numbers")
 
 
+@pytest.mark.ci
 def test_a_resumed_job_keeps_no_result_that_belongs_to_another_row(ann):
     ann.write({"seed.sh": "echo $ZG_CHUNK"})
     ann.ok("zg run --param s=b,c -- sh seed.sh")

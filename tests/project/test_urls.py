@@ -11,6 +11,8 @@ from collections import Counter
 
 import pytest
 
+pytestmark = pytest.mark.kinds("rootless", slow=["root"])
+
 
 class Origin(http.server.ThreadingHTTPServer):
     def __init__(self, address):
@@ -79,6 +81,7 @@ def test_a_file_on_the_web_is_downloaded_once_for_each_version(ann, origin):
         ann.ok(f"zg run --cache --input {origin.url}/plain:in/x -- cat in/x", content)
 
 
+@pytest.mark.kinds("rootless", ci=["root"])
 def test_a_chunk_fetches_its_own_object_which_is_no_result(ann, origin):
     origin.files["/t.csv"] = b"1,2\n"
     line = (
@@ -94,6 +97,7 @@ def test_a_chunk_fetches_its_own_object_which_is_no_result(ann, origin):
         assert origin.downloads["/t.csv"] == downloads, origin.downloads
 
 
+@pytest.mark.ci
 def test_a_transfer_waits_out_an_outage_and_refuses_a_changed_object(ann, origin):
     origin.files["/f"] = b"whole content"
     troubles = [
@@ -125,6 +129,8 @@ def test_a_transfer_waits_out_an_outage_and_refuses_a_changed_object(ann, origin
     assert code and "cannot reach" in error and "does not exist" not in error, error
 
 
+@pytest.mark.slow
+@pytest.mark.own_cluster
 def test_the_urls_of_a_row_are_files_which_each_worker_fetches_once(ann, origin, cluster):
     for name in ["one/a", "two/a", "one/b", "two/b"]:
         origin.files[f"/{name}"] = f"{name}\n".encode()
@@ -167,6 +173,7 @@ def test_the_urls_of_a_row_are_files_which_each_worker_fetches_once(ann, origin,
     ann.fails(f"{sheet} --input '{origin.url}/none/{{s}}' -- true", "/none/a does not exist")
 
 
+@pytest.mark.ci
 def test_no_input_of_a_chunk_hides_another(ann, origin):
     origin.files |= {"/in/x": b"remote\n", "/other/x": b"other\n"}
     url = f"{origin.url}/in/x"
@@ -197,6 +204,7 @@ def test_no_input_of_a_chunk_hides_another(ann, origin):
         ann.ok(f"zg run {options}", expected)
 
 
+@pytest.mark.ci
 def test_an_input_that_begins_with_a_cell_is_where_the_command_expects_it(ann, origin):
     origin.files |= {"/p/R1": b"1\n", "/p/R1.index": b"index\n", "/p/R2": b"2\n"}
     ann.write({"p/R2": "old\n"})
@@ -234,6 +242,7 @@ class Redirector(Handler):
         self.wfile.write(content)
 
 
+@pytest.mark.slow
 def test_the_target_of_a_redirect_is_part_of_the_version(ann, origin):
     origin.RequestHandlerClass = Redirector
     line = f"zg run --input {origin.url}/latest -- cat latest"
@@ -251,6 +260,7 @@ def test_the_target_of_a_redirect_is_part_of_the_version(ann, origin):
     ann.fails(line, "too many redirects")
 
 
+@pytest.mark.ci
 def test_a_download_resumes_at_its_last_byte_and_may_come_in_chunks(ann, origin):
     content = origin.files["/f"] = os.urandom(1 << 20)
     starts = []
@@ -298,6 +308,7 @@ def test_a_job_whose_object_was_overwritten_can_be_resumed(ann, origin):
     assert ann.notes(f"zg run -k --resume {options}", "/a changed") == "a\nnew\n"
 
 
+@pytest.mark.ci
 def test_a_url_is_never_taken_for_a_local_path(ann):
     ann.write({"s3:/b/k": "local\n"})
     before = ann.files()

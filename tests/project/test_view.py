@@ -9,6 +9,8 @@ import pytest
 
 from lab import make_venv, until
 
+pytestmark = pytest.mark.kinds("rootless", slow=["root"])
+
 COUNT = "import glob, sys\nprint(len(glob.glob(sys.argv[1].replace('@', '*'))))\n"
 COMMIT = "git add -A && git -c user.name=ann -c user.email=ann@example.org commit -qm work"
 MB = 1_000_000
@@ -41,6 +43,8 @@ def test_a_parameter_is_sent_even_if_a_terminal_has_a_similar_variable(ann):
     ann.ok(f"TMP=/mine zg run -- sh -c 'echo $TMP ${' $'.join(names)}'", "0.5 " * 8 + "0.5\n")
 
 
+@pytest.mark.kinds("rootless", ci=["root"])
+@pytest.mark.needs("git")
 def test_a_repository_is_seen_whole_from_any_of_its_directories(ann):
     ann.write({"code/n.py": COUNT, "data/a.csv": "1\n", "results/old": "", "../other/b.csv": ""})
     ann.ok(f"git init -q && {COMMIT} && git tag v1 && echo '*.csv' > .gitignore")
@@ -66,6 +70,7 @@ def test_an_input_that_is_a_link_reveals_no_hidden_file(ann, options):
     ann.ok(f"zg run {options} --input ~/.ssh/id:key -- cat key", "key")
 
 
+@pytest.mark.kinds("rootless", ci=["root"])
 def test_the_home_is_asked_for_and_its_credentials_are_hidden(ann):
     ann.write({"../data/a.csv": "1", "../.ssh/id": "key", "../R/lib": "lib", ".env": "A=1"})
     ann.write({".zgignore": "notes\n", "notes": "mine"})
@@ -146,6 +151,7 @@ def test_a_file_that_has_changed_since_its_listing_fails_the_chunk(ann):
         assert f"{path[1:]} has changed" in ann.ok("zg logs last --stderr 2>&1 || true")
 
 
+@pytest.mark.needs("git")
 def test_a_job_ends_with_the_submitted_code_after_its_computer_has_gone(ann):
     program = "import os, lib, mine\nprint(lib.WORD, mine.WORD, open('data/a').read())\n"
     ann.write({"job.py": program, "lib.py": "WORD = 'old'\n", "data/a": "1", ".gitignore": "data"})
@@ -162,6 +168,7 @@ def test_a_job_ends_with_the_submitted_code_after_its_computer_has_gone(ann):
     ann.ok("zg logs last", "old mine 1\n1\n" * 3)
 
 
+@pytest.mark.ci
 def test_a_file_that_changes_all_the_time_does_not_fail_the_submit(ann):
     rewrite = "while True: open('busy', 'w').write(str(__import__('random').random()) * 50000)"
     ann.write({"rewrite.py": rewrite})
@@ -171,6 +178,7 @@ def test_a_file_that_changes_all_the_time_does_not_fail_the_submit(ann):
     writer.kill()
 
 
+@pytest.mark.needs("git")
 def test_the_credentials_of_git_stay_here(ann):
     ann.ok("git init -q && git remote add origin https://ann:CANARY@example.org/a.git")
     ann.ok("git config --global http.extraHeader 'Authorization: CANARY'")
@@ -178,6 +186,7 @@ def test_the_credentials_of_git_stay_here(ann):
     assert "url=https://example.org/a.git" in settings and "CANARY" not in settings
 
 
+@pytest.mark.needs("git")
 def test_nothing_is_sent_of_large_data_that_is_not_read(ann):
     ann.write({"code.py": ""} | {f"data/small/{number}": "x" * 999 for number in range(300)})
     ann.ok(f"git init -q && echo data > .gitignore && {COMMIT}")
@@ -191,6 +200,8 @@ def test_nothing_is_sent_of_large_data_that_is_not_read(ann):
     ann.ok(f"zg run --shell '{script}'", ann.ok(script))
 
 
+@pytest.mark.slow
+@pytest.mark.own_cluster
 def test_a_run_asks_few_questions_and_the_next_asks_none(ann, cluster):
     ann.write({f"../R/lib/{number % 30}/{number}": "x" * 2000 for number in range(1500)})
     line = "zg run --shell 'cat ~/R/*/*/* | wc -c'"
@@ -209,6 +220,8 @@ def test_a_run_asks_few_questions_and_the_next_asks_none(ann, cluster):
     until("it has ended", lambda: ann.json("job info last", "job")["exit"] == 0, 50)
 
 
+@pytest.mark.kinds("rootless", ci=["root"])
+@pytest.mark.needs("git")
 def test_what_a_chunk_writes_anywhere_is_kept(ann):
     ann.write({"inbox/a": "a\n", "../.cache/x": ""})
     ann.ok("git init -q")
@@ -243,6 +256,7 @@ def test_a_get_replaces_only_what_the_job_saw(ann):
     ann.ok("cat big/a .zg/replaced/*/big/a", "new\nprecious\n")
 
 
+@pytest.mark.ci
 def test_a_conflict_concerns_one_file_and_none_in_a_cache(ann):
     cache = "mkdir -p c; touch c/CACHEDIR.TAG; echo {x} > c/last; echo {x} > {x}.xml"
     ann.ok(f"zg run --param x=a,b --get . --merge --shell '{cache}'; cat a.xml b.xml")
@@ -290,6 +304,7 @@ def test_a_pattern_and_a_get_reveal_no_hidden_file(ann):
     ann.ok("zg run -- ls", "b\n")
 
 
+@pytest.mark.ci
 def test_the_files_beside_a_venv_are_no_part_of_it(ann):
     ann.write({"../other/data": "mine", "../R/study/.env": "A=1"})
     ann.ok("python3 -m venv --without-pip exp; python3 -m venv --without-pip ../other")
@@ -311,6 +326,7 @@ def test_a_shell_in_a_running_chunk_has_its_view(ann):
     ann.ok("zg cancel last")
 
 
+@pytest.mark.ci
 def test_rows_behind_a_link_are_allowed_with_one_command(ann):
     ann.write({"../data/raw/a": "1\n", "../data/raw/b": "2\n"})
     ann.ok("ln -s ~/data/raw raw")
@@ -325,6 +341,8 @@ def test_rows_behind_a_link_are_allowed_with_one_command(ann):
     ann.fails(line, f"zg allow {ann.home}/.config/mine. ")
 
 
+@pytest.mark.ci
+@pytest.mark.kinds("rootless", "root")
 def test_nothing_that_a_chunk_does_beside_its_files_is_seen_by_the_next(ann):
     ann.write({"data/a": "a\n", "data/deep/b": "b\n"})
     ann.ok("mkdir empty")
@@ -369,6 +387,8 @@ def test_a_directory_that_only_an_earlier_chunk_wrote_to_is_no_output(ann):
     ann.fails(f"{line} --shell '[ {{n}} = 2 ] || touch out/new'", "no output matches 'out'")
 
 
+@pytest.mark.ci
+@pytest.mark.own_cluster
 def test_a_failed_read_of_an_environment_never_ends_as_a_result(ann, cluster):
     venv = make_venv(ann.folder / ".venv")
     (venv / "lib/weights").write_bytes(os.urandom(123_457))

@@ -8,6 +8,8 @@ import random
 import shutil
 from pathlib import Path
 
+import pytest
+
 ROUNDS = int(os.environ.get("VIEW_ROUNDS", 12))
 # Relative to the home. The project's `lazy` is too large to be stored with a job.
 TOPS = ["my project/code", "my project/lazy", "data", "other"]
@@ -78,6 +80,7 @@ def apply_results(ann, files):
     return files
 
 
+@pytest.mark.kinds("rootless", slow=["root"])
 def test_a_finished_chunk_has_done_what_a_local_run_does(ann):
     tops = [ann.home / top for top in TOPS]
     shutil.copy(PROGRAM, ann.folder)

@@ -6,8 +6,10 @@ import shutil
 
 import pytest
 
-from lab import KINDS, REPOSITORY, require_root, stop, until
+from lab import COPYING, KINDS, REPOSITORY, require_root, stop, until
 from programs import change
+
+pytestmark = pytest.mark.kinds("rootless", slow=["root", *COPYING])
 
 MB = 1_000_000
 
@@ -41,6 +43,7 @@ def files_below(folder):
     return found
 
 
+@pytest.mark.kinds("rootless", ci=["root", *COPYING])
 def test_a_worker_loses_only_the_abilities_that_it_is_denied(cluster):
     if "namespaces" in cluster.lacks:
         assert {"sandbox", "mount"} <= lacks(cluster)
@@ -48,6 +51,9 @@ def test_a_worker_loses_only_the_abilities_that_it_is_denied(cluster):
         assert lacks(cluster) == {{"fuse": "mount"}.get(lack, lack) for lack in cluster.lacks}
 
 
+@pytest.mark.kinds(
+    "rootless", ci=["no_namespaces"], slow=["root", "no_fuse", "no_overlay", "container"]
+)
 def test_only_a_run_without_a_sandbox_gets_a_note(cluster, ann):
     ann.write({"data": "hello\n"})
     line = "run --node worker2 --array 1-3 -- cat data"
@@ -63,6 +69,7 @@ def test_only_a_run_without_a_sandbox_gets_a_note(cluster, ann):
     assert ann.run(f"zg -q {line}") == (0, "hello\n" * 3, "")
 
 
+@pytest.mark.kinds("rootless", ci=["root", *COPYING])
 def test_a_changed_input_and_a_new_file_beside_inputs_come_back(ann, first_project):
     # Its `line.json` is an input of the next run.
     ann.ok("rm .*ignore; python3 train.py")
@@ -71,17 +78,22 @@ def test_a_changed_input_and_a_new_file_beside_inputs_come_back(ann, first_proje
     ann.compare("python3 train.py --out data/new.json")
 
 
+@pytest.mark.kinds(
+    "rootless", ci=["no_namespaces"], slow=["root", "no_fuse", "no_overlay", "container"]
+)
 def test_inputs_are_real_files(ann, first_project):
     assert ann.compare("sh -c 'find data -type f | sort'")
     assert ann.compare("sh -c 'grep -rc , data | sort'")
     assert ann.compare("sh -c 'tar -c data/north.csv | tar -xO'")
 
 
+@pytest.mark.kinds("rootless", ci=["root", *COPYING])
 def test_chunks_that_run_at_once_do_not_share_their_files(ann):
     ann.write({"cfg": "0\n"})
     ann.ok("zg run -k --param n=1-4 --shell 'echo {n} > cfg; sleep 1; cat cfg'", "1\n2\n3\n4\n")
 
 
+@pytest.mark.ci
 def test_each_chunk_gets_pristine_inputs_and_returns_only_its_own_changes(ann):
     ann.write({"a": "the first file\n", "dir/b": "the other file\n", "other/b": "a third\n"})
     ann.ok("ln -s a link; mkdir empty")
@@ -111,6 +123,9 @@ def test_each_chunk_gets_pristine_inputs_and_returns_only_its_own_changes(ann):
         assert files_below(got) == expected[name], f"{number}: {name}"
 
 
+@pytest.mark.kinds(
+    "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
+)
 def test_a_chunk_with_its_own_file_changes_no_file_of_another(ann):
     names = [f"{number:02}" for number in range(40)]
     ann.write({f"in/{name}.txt": f"{name}\n" for name in names} | {"header": "head\n"})
@@ -124,6 +139,9 @@ def test_a_chunk_with_its_own_file_changes_no_file_of_another(ann):
         assert (got / f"in/{name}.txt").read_text() == f"head\n{name}\n"
 
 
+@pytest.mark.kinds(
+    "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
+)
 def test_a_venv_in_the_folder_runs_its_own_packages(ann):
     ann.ok("python3 -m venv --without-pip .venv")
     ann.ok("cd .venv/lib/*/site-packages && echo 'print(42)' > answer.py")
@@ -134,6 +152,7 @@ def test_a_venv_in_the_folder_runs_its_own_packages(ann):
     assert ann.compare("python job.py") == "42\n"
 
 
+@pytest.mark.slow
 def test_a_script_with_the_path_of_its_folder_never_misses_the_files(cluster, ann):
     script = f"import glob\nprint(len(glob.glob('{ann.folder}/data/*')))\n"
     ann.write({"data/a": "", "count.py": script})
@@ -144,6 +163,9 @@ def test_a_script_with_the_path_of_its_folder_never_misses_the_files(cluster, an
         assert ann.compare("python3 count.py") == "1\n"
 
 
+@pytest.mark.kinds(
+    "rootless", ci=["no_namespaces"], slow=["root", "no_fuse", "no_overlay", "container"]
+)
 def test_an_editable_package_and_the_tools_of_a_venv_are_the_chunks_own(cluster, ann):
     ann.write({"src/answer.py": "print(2)\n", "job.py": "import answer\n"})
     ann.ok("python3 -m venv --without-pip .venv")
@@ -159,6 +181,7 @@ def test_an_editable_package_and_the_tools_of_a_venv_are_the_chunks_own(cluster,
     assert ann.compare("sh -c 'echo \"print(33)\" > src/answer.py; tool'") == "33\n"
 
 
+@pytest.mark.slow
 def test_a_path_in_an_earlier_result_never_leads_into_another_chunk(cluster, ann):
     ann.write({"data": ""})
     run = "zg run --node worker1 --input ."
@@ -172,20 +195,23 @@ def test_a_path_in_an_earlier_result_never_leads_into_another_chunk(cluster, ann
         ann.ok(line, "1\n2\n")
 
 
-def test_a_file_beside_the_folder_is_not_lost_in_the_slot(start_cluster):
-    ann = start_cluster(workers=1, **KINDS["no_namespaces"]).login("ann")
+@pytest.mark.ci
+@pytest.mark.kinds("no_namespaces")
+def test_a_file_beside_the_folder_is_not_lost_in_the_slot(ann):
     ann.write({"save.sh": "echo result > ../result\n"})
 
     ann.fails("zg run -- sh save.sh", "../result")
 
 
-def test_standard_input_with_the_path_of_the_folder_is_refused(start_cluster):
-    ann = start_cluster(workers=1, **KINDS["no_namespaces"]).login("ann")
+@pytest.mark.slow
+@pytest.mark.kinds("no_namespaces")
+def test_standard_input_with_the_path_of_the_folder_is_refused(ann):
     ann.write({"data": "", "../list": f"{ann.folder}/data\n"})
 
     ann.fails("zg run --input . --stdin ../list -- cat", "standard input", "sandbox")
 
 
+@pytest.mark.slow
 def test_an_adapted_venv_is_no_result_where_stamps_prove_nothing(start_cluster):
     cluster = start_cluster(workers=0, **KINDS["no_namespaces"])
     machine = cluster.add_machine("worker1")
@@ -200,6 +226,7 @@ def test_an_adapted_venv_is_no_result_where_stamps_prove_nothing(start_cluster):
     assert ann.compare(".venv/bin/python job.py") == "1\n"
 
 
+@pytest.mark.ci
 def test_a_program_that_outlives_its_worker_cannot_reach_a_later_job(start_cluster):
     cluster = start_cluster(workers=0, **KINDS["no_namespaces"])
     machine = cluster.add_machine("worker1")
@@ -223,6 +250,9 @@ def test_a_program_that_outlives_its_worker_cannot_reach_a_later_job(start_clust
     machine.root.ok(f"kill {orphan}")
 
 
+@pytest.mark.kinds(
+    "rootless", ci=["no_namespaces"], slow=["root", "no_fuse", "no_overlay", "container"]
+)
 def test_an_output_pattern_does_not_match_unchanged_inputs(ann):
     ann.write({"read.txt": "1\n", "changed.txt": "2\n"})
 
@@ -232,6 +262,9 @@ def test_an_output_pattern_does_not_match_unchanged_inputs(ann):
     ann.fails("zg run --output '*.txt' -- cat read.txt", "*.txt")
 
 
+@pytest.mark.kinds(
+    "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
+)
 def test_no_chunk_finishes_with_an_input_that_another_has_changed(cluster, ann):
     ann.write({"data": "pristine\n"})
     read = 'cat data "$ZG_INPUT_DIR/data"'
@@ -248,6 +281,7 @@ def test_no_chunk_finishes_with_an_input_that_another_has_changed(cluster, ann):
     ann.ok(f"{run} --shell '{read}'", "pristine\n" * 2)
 
 
+@pytest.mark.kinds("rootless", ci=["root", *COPYING])
 def test_a_program_has_no_capabilities_unless_it_is_root(cluster, ann):
     ann.write({"data": ""})
     command = "grep -hE '^Cap(Inh|Prm|Eff|Amb)' data /proc/self/status | cut -f 2"
@@ -259,6 +293,7 @@ def test_a_program_has_no_capabilities_unless_it_is_root(cluster, ann):
         ann.ok(f"zg run -- {command}", "0000000000000000\n" * 4)
 
 
+@pytest.mark.kinds("rootless", ci=["root"], slow=COPYING)
 def test_a_program_sees_a_mount_that_is_newer_than_the_worker(cluster, ann):
     root = cluster.workers[0].root
     ann.write({"data": ""})
@@ -271,11 +306,15 @@ def test_a_program_sees_a_mount_that_is_newer_than_the_worker(cluster, ann):
     ann.ok(line, "mounted\n")
 
 
+@pytest.mark.kinds(
+    "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
+)
 def test_the_doctor_finds_a_worker_that_runs_jobs(cluster):
     cluster.operator.ok("zg doctor")
 
 
-@pytest.mark.parametrize("kind", ["root", "rootless"])
+@pytest.mark.ci
+@pytest.mark.kinds("root", "rootless")
 def test_a_run_with_no_sandbox_has_real_files_and_setuid_programs(start_cluster, kind):
     cluster = start_cluster(workers=0, **KINDS[kind])
     machine = cluster.add_machine("worker1")
@@ -310,6 +349,7 @@ def test_a_run_with_no_sandbox_has_real_files_and_setuid_programs(start_cluster,
         ann.ok("zg run --no-sandbox -- /var/lib/id -u", "0\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lacks", [["pidfd"], ["pidfd", "namespaces"]], ids="+".join)
 def test_a_program_below_a_shell_gets_sigterm_without_pidfd_open(start_cluster, lacks):
     ann = start_cluster(workers=1, rootless=True, lacks=lacks).login("ann")
@@ -321,10 +361,12 @@ def test_a_program_below_a_shell_gets_sigterm_without_pidfd_open(start_cluster, 
 
 
 # On this disk, the worker allows 50 MiB for copies. Without FUSE, it needs one more for the job.
-@pytest.mark.parametrize("kind, mebibytes", [("no_overlay", 32), ("no_namespaces", 20)])
-def test_only_as_many_chunks_run_as_copies_fit_the_disk(start_cluster, kind, mebibytes):
+@pytest.mark.slow
+@pytest.mark.needs("mkfs.ext4")
+@pytest.mark.parametrize("lack, mebibytes", [("overlay", 32), ("namespaces", 20)])
+def test_only_as_many_chunks_run_as_copies_fit_the_disk(start_cluster, lack, mebibytes):
     require_root()
-    cluster = start_cluster(workers=0, **KINDS[kind])
+    cluster = start_cluster(workers=0, rootless=True, lacks=[lack])
     machine = cluster.add_machine("worker1")
     machine.root.ok(
         "truncate -s 200M disk && mkfs.ext4 -q -m 0 disk && mkdir /var/lib/small && "
@@ -343,6 +385,7 @@ def test_only_as_many_chunks_run_as_copies_fit_the_disk(start_cluster, kind, meb
     assert worker_info(cluster)["scratch"].startswith("/var/lib/small/")
 
 
+@pytest.mark.ci
 def test_a_users_worker_fetches_little_of_a_large_venv(start_cluster):
     cluster = start_cluster(workers=1, rootless=True, delay=0)
     ann = cluster.login("ann")
@@ -361,6 +404,7 @@ def test_a_users_worker_fetches_little_of_a_large_venv(start_cluster):
     assert traffic.bytes_down < 3 * MB
 
 
+@pytest.mark.ci
 def test_a_users_worker_has_its_mount_again_after_a_restart_and_a_crash(start_cluster):
     cluster = start_cluster(workers=0, rootless=True)
     machine = cluster.add_machine("worker1")
@@ -385,6 +429,9 @@ def test_a_users_worker_has_its_mount_again_after_a_restart_and_a_crash(start_cl
     check_mount("killed")
 
 
+@pytest.mark.kinds(
+    "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
+)
 def test_a_program_reads_its_memory_limit_and_cannot_change_it(ann, cluster):
     if "namespaces" in cluster.lacks:
         ann.ok("zg run --mem 100MiB -- sh -c 'ulimit -Hm'", "102400\n")
@@ -420,6 +467,7 @@ print(used())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lacks", [(), ("cgroups",)])
 def test_a_program_reads_its_own_usage_beside_its_limit(start_cluster, lacks):
     ann = start_cluster(workers=1, lacks=lacks).login("ann")

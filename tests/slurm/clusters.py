@@ -167,8 +167,21 @@ def ziggurat(programs, names=ONE_NODE):
 
         # The answers were recorded on the first node.
         cluster.laptop.root.ok(f"hostname {names[0]}")
-        user = cluster.login(USER)
-        cluster.operator.ok(f"zg user set-unix-user {USER} {USER}:{user.user_id}")
-        user.ok("zg slurm ~/slurm")
-        user.variables["PATH"] = f"{user.home}/slurm:{user.variables['PATH']}"
-        yield user
+        yield slurm_user(cluster, USER)
+
+
+@contextmanager
+def rootless_ziggurat(programs, names):
+    """Yields the shell of Ann, who runs the workers. They have only CPUs and memory."""
+    with Cluster(programs, workers=0, rootless=True) as cluster:
+        for name in names:
+            cluster.join(cluster.add_machine(name, sees=[cluster.laptop]), "--cpus 32 --mem 32000M")
+        yield slurm_user(cluster, "ann")
+
+
+def slurm_user(cluster, name):
+    user = cluster.login(name)
+    cluster.operator.ok(f"zg user set-unix-user {name} {name}:{user.user_id}")
+    user.ok("zg slurm ~/slurm")
+    user.variables["PATH"] = f"{user.home}/slurm:{user.variables['PATH']}"
+    return user

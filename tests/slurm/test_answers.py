@@ -4,7 +4,7 @@ of a real Slurm.
 `pytest -m real_slurm` checks the recorded answers against Debian's Slurm, and with `--record` it
 renews them. The files `*.cases` consist of:
 
-    === NAME
+    === NAME [TIER]
     the script, which can use the functions of words.sh
     --- slurm
     what it prints to standard output with Slurm
@@ -16,6 +16,9 @@ If Ziggurat may differ, one of these follows:
     what it prints with Ziggurat
 
 A refused case must fail with an error that contains WORD.
+
+TIER is `test` or `ci`; a case without one is `slow`. Those of `test` run on a rootless worker,
+which has no GPUs, licenses or features.
 
 The cases of nodes.cases run on a cluster of two nodes, and all others on a cluster of one.
 """
@@ -29,14 +32,16 @@ from pathlib import Path
 import pytest
 
 import clusters
-from lab import REPOSITORY
+from lab import REPOSITORY, require_programs
 
 HERE = Path(__file__).parent
 MANUAL = " ".join((REPOSITORY / "doc/slurm.md").read_text().split())
 WORDS = (HERE / "words.sh").read_text()
 CASES_AT_ONCE = 6
+TIER_MARKS = {"test": [], "ci": [pytest.mark.ci], None: [pytest.mark.slow]}
 CASE = re.compile(
-    r"^=== (\S+)\n(.*?)^--- slurm\n(.*?)(?:^--- (refused|differs): ([^\n]+)\n(.*?))?(?=^=== |\Z)",
+    r"^=== (\S+)(?: (\w+))?\n(.*?)^--- slurm\n(.*?)"
+    r"(?:^--- (refused|differs): ([^\n]+)\n(.*?))?(?=^=== |\Z)",
     re.M | re.S,
 )
 
@@ -45,6 +50,7 @@ CASE = re.compile(
 class Case:
     path: Path
     name: str
+    tier: str | None
     script: str
     answer: str
     exception: str | None
@@ -56,13 +62,16 @@ class Case:
         return clusters.TWO_NODES if self.path.stem == "nodes" else clusters.ONE_NODE
 
     def run(self, user):
+        if "./hello" in self.script:
+            require_programs("mpicc.openmpi", "mpicc.mpich")
+
         enter = f"export CASE={self.name}; mkdir -p ~/cases/$CASE; cd ~/cases/$CASE\n"
         return user.run(enter + WORDS + self.script)
 
     def record(self, answer):
         text = self.path.read_text()
         (match,) = (match for match in CASE.finditer(text) if match[1] == self.name)
-        self.path.write_text(text[: match.start(3)] + answer + text[match.end(3) :])
+        self.path.write_text(text[: match.start(4)] + answer + text[match.end(4) :])
 
 
 CASES = [
@@ -72,12 +81,16 @@ CASES = [
 ]
 # pytest replaces a cluster whenever `nodes` changes.
 CASES.sort(key=lambda case: case.nodes)
-each_case = pytest.mark.parametrize(
-    "nodes, case",
-    [pytest.param(case.nodes, case, id=case.name) for case in CASES],
-    indirect=["nodes"],
-    scope="module",
-)
+
+
+def each_case(cases, has_tiers=True):
+    values = [
+        pytest.param(
+            case.nodes, case, id=case.name, marks=TIER_MARKS[case.tier] if has_tiers else []
+        )
+        for case in cases
+    ]
+    return pytest.mark.parametrize("nodes, case", values, indirect=["nodes"], scope="module")
 
 
 @pytest.fixture(scope="module")
@@ -119,15 +132,18 @@ def outcomes_of_ziggurat(request, programs, nodes):
 
 
 @pytest.fixture(scope="module")
+def outcomes_without_root(request, programs, nodes):
+    with outcomes(request, nodes, clusters.rootless_ziggurat(programs, nodes)) as futures:
+        yield futures
+
+
+@pytest.fixture(scope="module")
 def outcomes_of_slurm(request, nodes):
     with outcomes(request, nodes, clusters.real_slurm(names=nodes)) as futures:
         yield futures
 
 
-@each_case
-def test_ziggurat_answers_as_recorded(case, outcomes_of_ziggurat):
-    ended = outcomes_of_ziggurat[case.name].result()
-
+def check(case, ended):
     if case.exception == "refused":
         assert ended.code != 0 and case.words in ended.error, str(ended)
     elif case.exception == "differs":
@@ -137,8 +153,18 @@ def test_ziggurat_answers_as_recorded(case, outcomes_of_ziggurat):
         assert ended.output == case.answer, ended.error
 
 
+@each_case(case for case in CASES if case.tier == "test")
+def test_a_rootless_worker_answers_as_recorded(case, outcomes_without_root):
+    check(case, outcomes_without_root[case.name].result())
+
+
+@each_case(case for case in CASES if case.tier != "test")
+def test_ziggurat_answers_as_recorded(case, outcomes_of_ziggurat):
+    check(case, outcomes_of_ziggurat[case.name].result())
+
+
 @pytest.mark.real_slurm
-@each_case
+@each_case(CASES, has_tiers=False)
 def test_slurm_answers_as_recorded(case, outcomes_of_slurm, pytestconfig):
     ended = outcomes_of_slurm[case.name].result()
 

@@ -23,6 +23,7 @@ def test_dask_finds_the_limit(ann):
     ann.ok(f"zg run --mem 1GiB -- {DASK}", f"{1 << 30}\n")
 
 
+@pytest.mark.needs("java")
 def test_java_takes_a_quarter_of_the_limit_for_its_heap(ann):
     flags = ann.ok(f"zg run --mem 1GiB -- {JAVA}")
     assert re.search(r" MaxHeapSize += (\d+)", flags)[1] == str(256 << 20)

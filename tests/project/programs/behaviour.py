@@ -66,6 +66,7 @@ def test_processes_stay_and_run_their_initializer_once():
     assert len(seen) <= 2 and {loads for _, loads in seen} == {"x"}
 
 
+@pytest.mark.slow
 def test_a_process_whose_calls_have_succeeded_finishes_its_chunk():
     for _ in range(20):
         with Executor(1) as executor:
@@ -91,6 +92,7 @@ def test_an_idle_process_leaves_and_a_later_one_has_the_same_code():
         assert executor.submit(model.f).result() == 101
 
 
+@pytest.mark.slow
 def test_a_process_is_asked_for_each_waiting_call():
     def waiting():
         return sum(job["chunks"]["total"] for job in client.jobs() if job["name"] == "abs")
@@ -119,6 +121,7 @@ def test_a_long_call_prints_at_once_and_can_be_stopped_alone():
         assert executor.submit(abs, -1).result() == 1
 
 
+@pytest.mark.slow
 def test_slow_calls_after_fast_ones_are_spread():
     with Executor() as executor:
         ran_in = list(
@@ -193,6 +196,7 @@ def test_a_call_that_takes_too_much_memory_fails_alone():
     assert "too much memory" in str(futures[50].exception())
 
 
+@pytest.mark.slow
 def test_retries_and_time_limits_apply_to_calls():
     with Executor(retries=2, time_limit="2s") as executor:
         failing = executor.submit(lambda: print("try") or 1 / 0)
@@ -202,6 +206,7 @@ def test_retries_and_time_limits_apply_to_calls():
         executor.submit(time.sleep, 100).result()
 
 
+@pytest.mark.slow
 def test_max_workers_limits_the_calls_at_a_time():
     with Executor(max_workers=2, max_tasks_per_child=1) as executor:
         spans = list(executor.map(lambda _: (time.time(), time.sleep(0.3), time.time()), range(8)))
@@ -220,6 +225,7 @@ def test_a_write_comes_back_or_fails(tmp_path):
     assert "read-only" in str(assign.exception())
 
 
+@pytest.mark.slow
 def test_of_two_calls_that_change_one_file_the_later_raises():
     def append(number):
         with open("rows.txt", "a") as file:
@@ -234,6 +240,7 @@ def test_of_two_calls_that_change_one_file_the_later_raises():
     assert Path("rows.txt").read_text() == f"{1 - futures.index(failed)}\n"
 
 
+@pytest.mark.slow
 def test_a_call_does_not_replace_what_the_program_has_written_meanwhile():
     Path("state").write_text("old")
     with Executor(1) as executor:
@@ -244,6 +251,7 @@ def test_a_call_does_not_replace_what_the_program_has_written_meanwhile():
         assert "state" in str(future.exception()) and Path("state").read_text() == "mine"
 
 
+@pytest.mark.slow
 def test_files_that_were_refused_are_reported_even_if_no_future_is_read():
     def claim(_):
         os.remove("task")
@@ -254,6 +262,7 @@ def test_files_that_were_refused_are_reported_even_if_no_future_is_read():
         executor.map(claim, range(2))
 
 
+@pytest.mark.slow
 def test_a_call_cannot_change_a_database_that_the_program_has_open():
     def insert():
         with contextlib.closing(sqlite3.connect("open.db")) as database, database:
@@ -269,6 +278,7 @@ def test_a_call_cannot_change_a_database_that_the_program_has_open():
     assert sqlite3.connect("open.db").execute("select * from rows").fetchall() == [(1,)]
 
 
+@pytest.mark.slow
 def test_a_script_that_a_call_writes_is_data_and_an_edit_warns_at_once(caplog):
     def read(name):
         time.sleep(0.5)
@@ -284,6 +294,7 @@ def test_a_script_that_a_call_writes_is_data_and_an_edit_warns_at_once(caplog):
     assert "edited.py' has changed" in caplog.text and "made.py" not in caplog.text
 
 
+@pytest.mark.slow
 def test_calls_share_a_cache_of_joblib():
     import joblib
 
@@ -295,6 +306,7 @@ def test_calls_share_a_cache_of_joblib():
         assert list(executor.map(square, range(3))) == [0, 1, 4]
 
 
+@pytest.mark.slow
 def test_rows_in_one_database_are_all_there_or_their_calls_raise():
     def insert(number):
         with sqlite3.connect("rows.db") as database:
@@ -310,6 +322,7 @@ def test_rows_in_one_database_are_all_there_or_their_calls_raise():
     assert rows and rows == succeeded
 
 
+@pytest.mark.slow
 def test_a_write_to_the_temporary_directory_of_the_program_raises():
     def write(folder):
         os.makedirs(folder, exist_ok=True)
@@ -321,6 +334,7 @@ def test_a_write_to_the_temporary_directory_of_the_program_raises():
                 executor.submit(write, tempfile.mkdtemp(dir=parent)).result()
 
 
+@pytest.mark.slow
 def test_an_open_file_is_flushed_and_its_last_bytes_come_back_at_the_end():
     def write(line):
         if not hasattr(sys, "journal"):
@@ -335,11 +349,13 @@ def test_an_open_file_is_flushed_and_its_last_bytes_come_back_at_the_end():
     assert Path("journal").read_text() == "line\nline\nend\n"
 
 
+@pytest.mark.slow
 def test_shutdown_names_a_program_that_outlives_its_process():
     with pytest.raises(CallError, match="'sleep'.* still running"), Executor(1) as executor:
         executor.submit(os.system, "setsid -f sleep 1000").result()
 
 
+@pytest.mark.slow
 def test_programs_that_wait_for_their_process_end_with_it():
     def start():
         terminal, other_end = pty.openpty()
@@ -357,6 +373,7 @@ def test_programs_that_wait_for_their_process_end_with_it():
     assert Path("sorted").read_text() == "a\nb\n" and Path("talked").read_text() == "1\n"
 
 
+@pytest.mark.slow
 def test_shutdown_raises_if_a_process_dies_before_a_child_of_its_fork_server():
     def start():
         multiprocessing.get_context("forkserver").Process(target=time.sleep, args=[20]).start()
@@ -366,6 +383,7 @@ def test_shutdown_raises_if_a_process_dies_before_a_child_of_its_fork_server():
         assert executor.submit(os._exit, 1).exception()
 
 
+@pytest.mark.slow
 def test_shutdown_raises_if_a_process_dies_before_the_program_of_an_earlier_call():
     with pytest.raises(CallError, match="left running"), Executor(1) as executor:
         executor.submit(abs, 1).result()
@@ -373,6 +391,7 @@ def test_shutdown_raises_if_a_process_dies_before_the_program_of_an_earlier_call
         assert executor.submit(os._exit, 1).exception()
 
 
+@pytest.mark.slow
 def test_helpers_and_programs_that_have_ended_are_no_loss():
     import joblib
 
@@ -388,6 +407,7 @@ def test_helpers_and_programs_that_have_ended_are_no_loss():
     assert Path("late").read_text() == "late\n"
 
 
+@pytest.mark.slow
 def test_explain_counts_the_failed_calls_of_a_process():
     with Executor(1) as executor:
         futures = [executor.submit(divmod, 1, number) for number in range(3)]
@@ -397,6 +417,7 @@ def test_explain_counts_the_failed_calls_of_a_process():
     assert "1 of 3 calls failed: ZeroDivisionError" in zg("job", "explain", str(job.number))
 
 
+@pytest.mark.slow
 def test_a_large_change_reaches_later_calls():
     with Executor(1) as executor:
         assert executor.submit(os.path.exists, "many").result() is False
@@ -408,6 +429,7 @@ def test_a_large_change_reaches_later_calls():
         assert executor.submit(Path("many/5999").read_text).result() == "5999"
 
 
+@pytest.mark.slow
 def test_a_generator_that_is_sent_as_a_global_warns():
     program = """
 import random, types, ziggurat
@@ -477,6 +499,7 @@ def test_a_canceled_call_never_runs():
     assert second.job is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options, cause",
     [
@@ -525,6 +548,7 @@ def test_work_ends_with_its_program(body, number):
     until(lambda: live() == [])
 
 
+@pytest.mark.slow
 def test_an_accepted_job_is_returned_if_zg_answer_fails(tmp_path, monkeypatch, caplog):
     # `zg answer` follows each accepted job.
     wrapper = tmp_path / "zg"
