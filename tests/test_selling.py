@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from lab import REPOSITORY, tutorial, until
+from lab import REPOSITORY, require_root, tutorial, until
 from lab.cluster import log_in
 
 # Stands in for nginx: a web server on port 80.
@@ -21,6 +21,9 @@ tar -cf nginx.tar config.json layer.tar manifest.json
 @pytest.mark.ci
 @pytest.mark.needs("/bin/busybox", "crun")
 def test_the_page_as_written(start_cluster):
+    # A worker for sale needs cgroups.
+    require_root()
+
     page = (REPOSITORY / "doc/selling.md").read_text()
     assert page.count("```") == 2 * page.count("```console"), "a block would not be run"
 

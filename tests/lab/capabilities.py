@@ -60,7 +60,7 @@ def require_packages(*names):
 
 
 def require_root():
-    """For devices, setuid programs and downloads, which the lab's user namespace cannot offer."""
+    """For cgroups, devices, sudo and downloads, which the lab's user namespace cannot offer."""
     has_all_ids = Path("/proc/self/uid_map").read_text().split() == ["0", "0", "4294967295"]
     if os.geteuid() != 0 or not has_all_ids:
         pytest.skip("needs root outside a user namespace")

@@ -12,7 +12,7 @@ import signal
 
 import pytest
 
-from lab import REPOSITORY, DevCluster, Machine
+from lab import REPOSITORY, DevCluster, Machine, require_root
 from visitor import Visitor
 
 # A graph of three jobs.
@@ -99,6 +99,7 @@ def test_signs_in(visitor, dev):
 @pytest.mark.slow
 @pytest.mark.needs("/bin/busybox", "crun")
 def test_runs_an_image(person, dev):
+    require_root()
     dev.operator.ok(MAKE_IMAGE)
 
     person.press("link", "Files")

@@ -16,7 +16,16 @@ from pathlib import Path
 
 import pytest
 
-from lab import DevCluster, Machine, Person, copy_venv, make_venv, require_packages, until
+from lab import (
+    DevCluster,
+    Machine,
+    Person,
+    copy_venv,
+    make_venv,
+    require_packages,
+    require_root,
+    until,
+)
 
 PROGRAMS = Path(__file__).with_name("programs")
 PYTEST = ["pytest", "iniconfig", "packaging", "pluggy", "pygments"]
@@ -131,6 +140,7 @@ Executor(project="primes", python="python3", node=sys.argv[1]).submit(Result).re
 
 @pytest.mark.ci
 def test_results_from_the_worker_of_another_account_are_not_trusted(programs):
+    require_root()
     with Machine("market", programs) as machine:
         dev = DevCluster(machine, "--workers 1 --cpus 1")
         ann, bob = (
@@ -175,6 +185,7 @@ trust.check_worker(job, next(job.chunks())["node"])
 
 @pytest.mark.ci
 def test_a_worker_that_has_left_is_trusted_only_if_no_seller_could_run_the_job(programs):
+    require_root()
     with Machine("left", programs) as machine:
         dev = DevCluster(machine, "--workers 1 --cpus 1")
         ann, bob = (
