@@ -166,7 +166,7 @@ fn a_drained_worker_finishes_its_chunks_and_a_drained_primary_hands_over() {
     for name in ["worker1", &primary] {
         dev.zg(&["node", "undrain", name]).expect_success();
     }
-    assert_eq!(dev.node("worker1")["state"], "up");
+    dev.wait_until("the worker is up", || dev.node("worker1")["state"] == "up");
 
     dev.zg(&["node", "drain", "master1"])
         .expect_error(2, &["master1 is a master"]);

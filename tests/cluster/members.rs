@@ -113,7 +113,7 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
     let id = node_in(&data).expect("it has joined");
     worker.signal(libc::SIGTERM);
     wait_until("the worker has left", || {
-        !has(&id, "up") && !has(&id, "lost")
+        !has(&id, "up") && !has(&id, "unready") && !has(&id, "lost")
     });
 
     let settings = data.join("settings.toml");

@@ -202,13 +202,7 @@ class Cluster(AbstractContextManager):
         """Runs `zg join` on a machine with an invitation. Returns the process when it is up."""
         line = f"zg join ~/worker.invitation --name {machine.name} {options}"
         denied = [lack for lack in self.lacks if lack not in REMOVALS]
-        process = machine.owner.start("worker", line, "ready:", denied=denied)
-
-        until(
-            f"{machine.name} is up",
-            lambda: any(node["name"] == machine.name for node in self.operator.nodes("worker")),
-        )
-        return process
+        return machine.owner.start("worker", line, "ready:", denied=denied)
 
     def login(self, name):
         """Returns an ordinary user of the laptop, in a new home, logged in to this account."""

@@ -474,7 +474,9 @@ fn reason_of_nodes(
 
     if in_state(NodeState::Up).next().is_none() {
         let draining: Vec<&NodeRecord> = in_state(NodeState::Draining).collect();
-        let text = if draining.is_empty() {
+        let text = if in_state(NodeState::Unready).next().is_some() {
+            "no worker answers the primary load balancer. If that lasts, run: zg doctor".to_owned()
+        } else if draining.is_empty() {
             "no worker is connected. See: zg node list".to_owned()
         } else {
             format!(
@@ -639,7 +641,9 @@ mod tests {
         };
         let up = a_worker("w1", NodeState::Up, 4_000);
         let draining = a_worker("w3", NodeState::Draining, 4_000);
-        let cases: [(JobRecord, &[NodeRecord], &str, &str); 8] = [
+        let unready = a_worker("w4", NodeState::Unready, 4_000);
+        let cases: [(JobRecord, &[NodeRecord], &str, &str); 9] = [
+            (waiting.clone(), &[unready], "no_worker", "load balancer"),
             (
                 JobRecord {
                     copies: vec![7, 8],

@@ -256,7 +256,8 @@ class Client:
         workers = [
             node for node in self.request("GET", "/nodes", query=query) if node["role"] == "worker"
         ]
-        return max(1, sum(slots(node) for node in workers if node["state"] == "up"))
+        # All workers are unready for a moment while another load balancer takes over.
+        return max(1, sum(slots(node) for node in workers if node["state"] in ("up", "unready")))
 
     def job(self, job: Union[int, str]) -> Job:
         """Finds a job by its number, its UUID, or as `last`."""
