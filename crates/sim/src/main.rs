@@ -65,7 +65,9 @@ fn run_many(first: u64, count: u64) -> ExitCode {
     };
     let mut failures = 0;
     let results = many::on_all_cpus(&seeds, |number| {
-        seed::run_quickly(*number).inspect_err(|failure| println!("{failure}"))
+        seed::run_quickly(*number)
+            .inspect(|_| eprintln!("seed {number} passed"))
+            .inspect_err(|failure| println!("{failure}"))
     });
     for result in results {
         match result {
@@ -76,7 +78,11 @@ fn run_many(first: u64, count: u64) -> ExitCode {
                 sum.steps += report.steps;
                 sum.excused += report.excused;
             }
-            Err(_) => failures += 1,
+            Err(failure) => {
+                // Again, because the lines of later seeds have followed it.
+                println!("{failure}");
+                failures += 1;
+            }
         }
     }
 

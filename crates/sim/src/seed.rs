@@ -43,7 +43,7 @@ pub struct SeedReport {
 
 /// The first violation in a seed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("seed {seed} failed at step {step}: {what}; replay: cargo run -p sim -- --seed {seed}")]
+#[error("seed {seed} failed at step {step}: {what}; replay: cargo run --bin sim -- --seed {seed}")]
 pub struct SeedFailure {
     pub seed: u64,
     pub step: u64,

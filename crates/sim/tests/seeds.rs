@@ -125,7 +125,7 @@ mod soak {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let first = number("SIM_FIRST_SEED").unwrap_or(now.as_secs() * 1_000);
         let count = number("SIM_SEEDS").unwrap_or(50);
-        println!("replay: cargo run -p sim -- --seeds {count} --first {first}");
+        println!("replay: cargo run --bin sim -- --seeds {count} --first {first}");
 
         let reports = run(first..first + count);
         // The average of a few seeds varies too much.
