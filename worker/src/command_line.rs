@@ -188,15 +188,7 @@ pub fn command() -> Command {
 pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
     match &arguments[..] {
         [word] if word == "slot" => sandbox::process::run(),
-        #[cfg(feature = "remote")]
         [word, rest @ ..] if word == "transfer" => remote::main(rest),
-        #[cfg(not(feature = "remote"))]
-        [word, ..] if word == "transfer" => {
-            eprintln!(
-                "zg: this worker was built without the feature 'remote', so it cannot use URLs"
-            );
-            ExitCode::FAILURE
-        }
         [word, mount, source] if word == "watch" && source.to_str().is_some() => {
             node::log::init("zg-worker");
             crate::watch::run(Path::new(mount), &source.to_string_lossy());

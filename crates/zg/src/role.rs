@@ -36,7 +36,6 @@ const ROLES: &[BuiltInRole] = &[
         role: Role::Worker,
         main: worker::main,
     },
-    #[cfg(feature = "gateway")]
     BuiltInRole {
         role: Role::Gateway,
         main: gateway::main,
@@ -92,21 +91,11 @@ pub fn check_settings(role: Role, path: &Path) -> Result<(), String> {
         Role::Storage => storage::Config::load(path)
             .map(drop)
             .map_err(|error| error.to_string()),
-        #[cfg(feature = "gateway")]
         Role::Gateway => gateway::Config::load(path)
             .map(drop)
             .map_err(|error| error.to_string()),
         _ => Ok(()),
     }
-}
-
-/// True if this program contains the role.
-pub fn is_built_in(role: Role) -> bool {
-    find(role.word()).is_some()
-}
-
-pub fn built_without_gateway() -> Failure {
-    Failure::usage("this zg was built without the gateway").hint("Use cargo build --release")
 }
 
 /// The roles as subcommands, for the help, the completions and the manual pages.

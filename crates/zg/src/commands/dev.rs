@@ -28,7 +28,6 @@ use wire::{AccountId, BootNonce, ClientKey, ErrorCode, NodeId, Role};
 
 use super::doctor::WorkerFindings;
 use super::ledger::contracts::signing_account::register_person;
-use crate::role;
 
 #[derive(Args)]
 pub struct DevCommand {
@@ -100,13 +99,6 @@ impl DevCommand {
                 .hint("Try zg dev --phase 3, or zg dev --phase 2 --masters 1"));
         }
 
-        let has_gateway = !self.no_gateway && role::is_built_in(Role::Gateway);
-        if !self.no_gateway && !has_gateway {
-            context
-                .output
-                .note("this zg was built without the REST API and the web page; cargo build --release has them");
-        }
-
         // This must happen before any thread starts, because threads inherit the signal mask.
         let signals = Signals::take(true)?;
         check_libzmq()?;
@@ -125,7 +117,7 @@ impl DevCommand {
             (Role::LoadBalancer, load_balancers),
             (Role::Storage, storages),
             (Role::Worker, self.workers),
-            (Role::Gateway, u16::from(has_gateway)),
+            (Role::Gateway, u16::from(!self.no_gateway)),
         ];
 
         let layout = Layout::make(self.dir.as_deref(), &counts, workers)?;
@@ -270,9 +262,7 @@ fn announce(
         ));
     }
 
-    if role::is_built_in(Role::Gateway) {
-        print("for the web page, run: zg ui");
-    }
+    print("for the web page, run: zg ui");
 
     for user in users {
         let dir = add_user(connection, layout, *user)?;

@@ -28,7 +28,6 @@ use wire::{ErrorCode, FileId, Hash, NodeId, Role};
 
 use super::backup::{self, read};
 use super::cluster::known::use_new_cluster;
-use crate::role;
 use master_dir::{endpoints_of, invalid, load_master, master_in, no_master};
 
 /// The settings of a master that do not depend on its machine.
@@ -280,10 +279,11 @@ impl RestoreCommand {
                 port: old_port.filter(|_| role == Role::Master),
             },
         };
-        let roles = SERVER_ROLES
-            .into_iter()
-            .filter(|role| role::is_built_in(*role));
-        Layout::init(&dir, roles.map(place).collect(), Some(backup.receipt_key))?;
+        Layout::init(
+            &dir,
+            SERVER_ROLES.map(place).into(),
+            Some(backup.receipt_key),
+        )?;
 
         let new = fs::read_to_string(own.settings())
             .map_err(|error| Failure::io(&own.settings(), &error))?;

@@ -6,7 +6,6 @@ use clap::Args;
 use client::report::Failure;
 use launch::server::ServerStart;
 use terminal::context::CommandResult;
-use wire::Role;
 
 use crate::role;
 
@@ -25,8 +24,5 @@ impl RunCommand {
 }
 
 pub fn prepare_server(dir: Option<&Path>, is_service: bool) -> Result<ServerStart, Failure> {
-    if !role::is_built_in(Role::Gateway) {
-        return Err(role::built_without_gateway());
-    }
     ServerStart::new(dir, is_service, role::check_settings)
 }

@@ -1,6 +1,5 @@
 //! `zg ui`.
 
-#[cfg(feature = "gateway")]
 mod serve;
 
 use clap::Args;
@@ -21,12 +20,6 @@ pub struct UiCommand {
 }
 
 impl UiCommand {
-    #[cfg(not(feature = "gateway"))]
-    pub fn execute(self, _: &Context) -> CommandResult {
-        Err(crate::role::built_without_gateway())
-    }
-
-    #[cfg(feature = "gateway")]
     pub fn execute(self, context: &Context) -> CommandResult {
         if self.socket {
             serve::on_socket(context)

@@ -154,7 +154,10 @@ impl Host {
             .map_err(|why| format!("cannot copy zg to it: {why}"))
             .and_then(|_| {
                 self.run(try_out, user, &[]).map_err(|why| {
-                    format!("it cannot run this zg: {why}. The zg of the wheel needs no libraries")
+                    format!(
+                        "it cannot run this zg: {why}. Install the portable wheel, which \
+                         `cargo xtask dist wheel` builds, and run zg up again"
+                    )
                 })
             })
             // The old program stays if the new one refuses the machine's data.

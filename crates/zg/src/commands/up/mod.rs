@@ -27,7 +27,6 @@ use wire::{ErrorCode, Role};
 
 use super::cluster::known::{known_clusters, warn_of_variable};
 use super::doctor::WorkerFindings;
-use crate::role;
 use host::{Host, Program, RunAs};
 use record::{ListedMachine, UpRecord};
 
@@ -67,10 +66,6 @@ struct Run<'a> {
 
 impl UpCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
-        if !role::is_built_in(Role::Gateway) {
-            return Err(role::built_without_gateway());
-        }
-
         let dir = cluster_dir(context)?;
         let mut record = load_or_begin(&dir)?;
         record.save(&dir)?;
