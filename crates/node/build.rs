@@ -6,6 +6,26 @@ fn main() {
     #[cfg(feature = "static-zmq")]
     compile_libzmq();
     #[cfg(not(feature = "static-zmq"))]
+    link_libzmq();
+}
+
+/// Tries the library first. Otherwise its absence would show only at the end of the whole build.
+#[cfg(not(feature = "static-zmq"))]
+fn link_libzmq() {
+    use std::env::var;
+
+    let linker = var("RUSTC_LINKER").unwrap_or("cc".to_owned());
+    let trial = std::process::Command::new(linker)
+        .args(["-shared", "-lzmq", "-o"])
+        .arg(var("OUT_DIR").expect("Cargo sets it") + "/trial.so")
+        .status();
+    if trial.is_ok_and(|status| !status.success()) {
+        println!(
+            "cargo::error=cannot link libzmq. Install libzmq3-dev (Debian, Ubuntu), zeromq-devel \
+             (Fedora, RHEL) or zeromq (Arch), add its directory to LIBRARY_PATH, or compile it \
+             with --features static-zmq"
+        );
+    }
     println!("cargo::rustc-link-lib=zmq");
 }
 
