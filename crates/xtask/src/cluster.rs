@@ -7,25 +7,17 @@ use std::process::Command;
 use serde_json::Value;
 use xtask::DevProcess;
 
-use crate::{Result, output, output_of, run, target};
+use crate::{Result, cargo, execute, output, output_of, programs, setup};
 
 /// Finds the Python of the system, and none that the developer has in her home.
 pub(crate) const SYSTEM_PATH: &str = "/usr/bin:/bin";
 
 /// Builds `zg`, which contains all roles, and returns its directory.
-pub(crate) fn build(profile: &str, more: &[&str]) -> Result<PathBuf> {
-    let mut arguments = vec![
-        "build",
-        "--locked",
-        "--profile",
-        profile,
-        "--bins",
-        "--package",
-        "zg",
-    ];
-    arguments.extend(more);
-    run("cargo", &arguments)?;
-    Ok(target()?.join(profile))
+pub(crate) fn build() -> Result<PathBuf> {
+    setup::require(setup::FOR_BUILD)?;
+    // With `--workspace`, the libraries get the same features as for the tests, which reuse them.
+    execute(&mut cargo("build --locked --workspace --bin zg"))?;
+    programs()
 }
 
 /// A running cluster. Dropping it stops it and removes its directory.

@@ -14,9 +14,15 @@ const SWEEP: &str = "run --name sweep --param lr=2,0.3,0.1,0.01,0.001 --param se
                      python3 train.py --lr {lr} --seed {seed}";
 const TABLE: &str = "table sweep --sort loss";
 
+const NEXT_STEPS: &str = "  zg up                         # start a cluster on this computer
+  cd examples/first-project
+  zg run -- python3 train.py    # run a program on it
+  zg ui                         # open the dashboard
+  zg down                       # stop the cluster";
+
 pub(crate) fn demo() -> Result {
-    setup::install(&[setup::LIBZMQ, "python3"])?;
-    let programs = cluster::build("demo", &["--no-default-features"])?;
+    setup::require(&[setup::program("/usr/bin/python3", "python3")])?;
+    let programs = cluster::build()?;
     let cluster = DevCluster::start(&programs, "demo", &["--workers", "2", "--no-gateway"])?;
     let project = cluster.copy_first_project()?;
 
@@ -35,10 +41,9 @@ pub(crate) fn demo() -> Result {
     compare_with_local_runs(&project, &table)?;
     cluster.stop()?;
 
-    println!(
-        "\nEach loss equals that of a local run. To go on with the tutorial, without the page:"
-    );
-    println!("  export PATH={}:$PATH; zg dev", programs.display());
+    println!("\nEach loss equals that of a local run. Now try it yourself:\n");
+    println!("  export PATH=\"{}:$PATH\"", programs.display());
+    println!("{NEXT_STEPS}");
     Ok(())
 }
 

@@ -1,23 +1,26 @@
 //! `cargo xtask dist`: builds the released program, and the packages that contain it, in
 //! `target/dist`.
 //!
-//! The program has libzmq and libsodium inside, and is linked against an old glibc with Zig's
-//! toolchain. See decision 0001.
+//! maturin builds the wheel as for `pip install .`, but links against an old glibc with Zig's
+//! toolchain. The other packages take their program from that wheel. See decision 0001.
 
 use std::path::{Path, PathBuf};
 
-use crate::{Result, command, execute, is_root, output, setup, shell, target, write};
+use crate::{Result, command, execute, is_root, output, root, setup, shell, target, write};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The oldest glibc that the program runs with.
 const GLIBC: &str = "2.17";
 const ARCHITECTURE: &str = std::env::consts::ARCH;
-/// Pins Zig, cargo-zigbuild, and the tools that make and install wheels.
-const TOOLS: &str = "crates/xtask/src/dist/requirements.txt";
+/// Pins maturin, Zig, and the uv with which tests install the wheel.
+const TOOLS: setup::Venv = setup::Venv {
+    name: "dist-tools",
+    requirements: &["crates/xtask/src/dist/requirements.txt"],
+};
 /// Prints the licences of the software in the program.
 const NOTICES: &str = "crates/xtask/src/dist/notices.py";
 
-/// The packages. Each is made by the script of its name in `crates/xtask/src/dist`.
+/// The packages. All but the wheel are made by the script of their name in the folder `dist`.
 const PACKAGES: [&str; 4] = ["tarball", "deb", "wheel", "image"];
 
 /// Builds the named packages, or all. Returns the directory that has them.
@@ -36,9 +39,12 @@ pub(crate) fn dist(names: &[&str]) -> Result<PathBuf> {
         );
     }
 
-    setup::install(&["binutils", "make", "python3-venv"])?;
+    setup::require(&[
+        setup::program("objdump", "binutils"),
+        setup::program("make", "make"),
+    ])?;
     if names.contains(&"image") {
-        setup::install(&["mmdebstrap"])?;
+        setup::require(&[setup::program("mmdebstrap", "mmdebstrap")])?;
     }
     let tools = tools()?;
     let path = format!(
@@ -46,14 +52,17 @@ pub(crate) fn dist(names: &[&str]) -> Result<PathBuf> {
         tools.display(),
         std::env::var("PATH").unwrap_or_default()
     );
-    let program = build(&path)?;
 
-    let notices = target()?.join("NOTICES");
+    // maturin adds a file of this name to the wheel.
+    let notices = root().join("NOTICES");
     write(&notices, output("/usr/bin/python3", &[NOTICES])?)?;
 
     let out = target()?.join("dist");
+    let program = build_wheel(&path, &out)?;
+    check_libraries(&program)?;
+
     let work = target()?.join("dist-work");
-    for name in names {
+    for name in names.iter().filter(|name| **name != "wheel") {
         shell(
             r#"rm -rf "$1"; mkdir -p "$1" "$2""#,
             &[&work.to_string_lossy(), &out.to_string_lossy()],
@@ -75,29 +84,33 @@ pub(crate) fn dist(names: &[&str]) -> Result<PathBuf> {
 
 /// Installs `TOOLS`, and returns the directory of their programs.
 pub(crate) fn tools() -> Result<PathBuf> {
-    Ok(Path::new(&setup::python_packages("dist-tools", &[TOOLS])?).with_file_name(""))
+    Ok(Path::new(&TOOLS.python()?).with_file_name(""))
 }
 
-/// Builds `zg`, checks what it needs from the system, and returns its path.
-fn build(path: &str) -> Result<PathBuf> {
-    let triple = format!("{ARCHITECTURE}-unknown-linux-gnu");
-    let options = [
-        "zigbuild",
-        "--locked",
-        "--release",
-        "--package",
-        "zg",
-        "--features",
-        "static-zmq",
-        "--target",
-    ];
-    execute(
-        command("cargo", &options)
-            .arg(format!("{triple}.{GLIBC}"))
-            .env("PATH", path),
-    )?;
-    let program = target()?.join(triple).join("release/zg");
+/// Builds the wheel in the directory `out`, and returns the path of a copy of its program.
+fn build_wheel(path: &str, out: &Path) -> Result<PathBuf> {
+    let out = out.to_string_lossy();
+    shell(r#"rm -f "$1"/*.whl"#, &[&out])?;
 
+    let mut maturin = command("maturin", &["build", "--release", "--zig", "--out", &out]);
+    maturin
+        .arg(format!("--target={ARCHITECTURE}-unknown-linux-gnu"))
+        .arg(format!(
+            "--compatibility=manylinux_{}",
+            GLIBC.replace('.', "_")
+        ));
+    execute(maturin.env("PATH", path))?;
+
+    let unpacked = target()?.join("dist-wheel");
+    let unpack = r#"rm -rf "$2"
+        /usr/bin/python3 -m zipfile --extract "$1"/*.whl "$2"
+        install "$2"/*.data/scripts/zg "$2/zg""#;
+    shell(unpack, &[&out, &unpacked.to_string_lossy()])?;
+    Ok(unpacked.join("zg"))
+}
+
+/// Fails if the program needs more than glibc. The rules of manylinux would allow that.
+fn check_libraries(program: &Path) -> Result {
     let needs = output(
         "objdump",
         &["--private-headers", &program.to_string_lossy()],
@@ -120,6 +133,6 @@ fn build(path: &str) -> Result<PathBuf> {
             "{} needs {library}, which is not part of glibc",
             program.display()
         )),
-        None => Ok(program),
+        None => Ok(()),
     }
 }

@@ -3,6 +3,7 @@
 mod cluster;
 mod demo;
 mod dist;
+mod lint;
 mod manual;
 mod mutants;
 mod nemesis;
@@ -21,12 +22,15 @@ use std::process::{Command, ExitCode};
 const USAGE: &str = "usage: cargo xtask COMMAND
 
   demo        start a cluster on this machine and run a sweep of a small project on it
-  check       run the lints, and the tests that start no cluster
-  test        run everything that CI runs: check, real clusters, and the Python suite
+  test [FILTER]
+              run the tests, or only those of a crate, or those whose name contains FILTER
+                --ci        also run the second tier: root, other workers, the browser, Slurm
+                --no-skips  fail if this machine lacks something that a test needs
+  lint        run rustfmt, tidy, ruff, cargo-deny, clippy and rustdoc
   soak [PART] run the checks that take long, depend on chance, or need other systems (as root)
 
   tidy        check the layout: dependencies between crates, pure cores, files, documents
-  setup       install what `test` needs
+  setup       install what `test --ci` and the benchmarks need
   reference   update doc/reference and doc/wire.md
   manual      build the manual in target/manual
   screenshot  update doc/web-page.png
@@ -48,13 +52,13 @@ fn main() -> ExitCode {
             Ok(())
         }
         ["demo"] => demo::demo(),
-        ["check"] => test::check(),
-        ["test"] => test::test(),
+        ["test", ref words @ ..] => test::test(words),
+        ["lint"] => lint::lint(),
         ["soak", ref words @ ..] => soak::soak(words),
         ["release"] => release::release(),
         ["tidy"] => tidy::tidy(),
         ["nemesis-inside", ref options @ ..] => nemesis::run_inside(options),
-        ["setup"] => setup::setup(),
+        ["setup"] => setup::for_ci(),
         ["screenshot"] => screenshot::screenshot(),
         ["dist", ref names @ ..] => dist::dist(names).map(drop),
         ["manual"] => manual::manual(),
@@ -99,6 +103,11 @@ fn target() -> Result<PathBuf> {
         ))
 }
 
+/// The directory of the programs that `cargo build` makes.
+fn programs() -> Result<PathBuf> {
+    Ok(target()?.join("debug"))
+}
+
 /// A command that runs in the root of the repository.
 fn command(program: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
@@ -115,13 +124,9 @@ fn command(program: &str, arguments: &[&str]) -> Command {
     command
 }
 
-/// Cargo with the settings that are fastest for building everything and then running it: not
-/// incremental, and one codegen unit, which lets the compiler inline across a whole crate.
+/// Cargo with these words. It gets no settings of its own, so it shares its build with plain Cargo.
 fn cargo(arguments: &str) -> Command {
-    let mut cargo = command("cargo", &arguments.split(' ').collect::<Vec<_>>());
-    cargo.env("CARGO_INCREMENTAL", "0");
-    cargo.env("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1");
-    cargo
+    command("cargo", &arguments.split(' ').collect::<Vec<_>>())
 }
 
 fn line_of(command: &Command) -> String {

@@ -152,7 +152,7 @@ pub(crate) fn run_inside(words: &[&str]) -> Result {
         Some(programs) => programs.clone(),
         None => {
             test::build()?;
-            test::programs()?
+            crate::programs()?
         }
     };
 

@@ -3,15 +3,16 @@
 
 use std::process::Command;
 
-use crate::{Result, execute, output_of, root, test, write};
+use crate::test::Runner;
+use crate::{Result, execute, output_of, programs, root, test, write};
 
 pub(crate) fn reference() -> Result {
     test::build()?;
 
-    let mut tests = test::nextest("package(zg) and test(/^reference::/)")?;
+    let mut tests = Runner::nextest("package(zg) and test(/^reference::/)")?;
     execute(tests.env("WRITE_REFERENCE", "1"))?;
 
-    let generator = test::programs()?.join("examples/wire_doc");
+    let generator = programs()?.join("examples/wire_doc");
     write(
         root().join("doc/wire.md"),
         output_of(&mut Command::new(generator))?,

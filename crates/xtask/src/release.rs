@@ -1,6 +1,7 @@
 //! `cargo xtask release`: records the current commit as a release, in `tests/releases/VERSION`.
 
-use crate::{Result, cargo, cluster, execute, output, output_of, read, root, target, write};
+use crate::test::Runner;
+use crate::{Result, cluster, execute, output, output_of, read, root, target, write};
 use serde_json::json;
 use std::process::Command;
 
@@ -31,8 +32,8 @@ pub(crate) fn release() -> Result {
     std::fs::create_dir(&folder)
         .map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
     let record = || {
-        let mut tests = cargo("nextest run --locked --workspace --run-ignored all --filterset");
-        execute(tests.arg(TESTS).env("RECORD_RELEASE", &folder))?;
+        let mut tests = Runner::nextest(TESTS)?;
+        execute(tests.env("RECORD_RELEASE", &folder))?;
         let build =
             output_of(Command::new(target()?.join("debug/zg")).args(["master", "--build"]))?;
         let commit = output("git", &["rev-parse", "HEAD"])?;

@@ -12,8 +12,9 @@ const SWEEP: &str = "submit --name fit --param lr=2,0.2,0.1,0.03,0.01,0.003,0.00
                      python3 train.py data/{site}.csv --lr {lr} --seed {seed} --plot fit.svg";
 
 pub(crate) fn screenshot() -> Result {
-    setup::install(&[&[setup::LIBZMQ], setup::BROWSER].concat())?;
-    let programs = cluster::build("demo", &[])?;
+    setup::require(setup::BROWSER)?;
+    let python = setup::PYTEST_FOR_CI.python()?;
+    let programs = cluster::build()?;
     let cluster = DevCluster::start(&programs, "screenshot", &[])?;
     let project = cluster.copy_first_project()?;
 
@@ -37,7 +38,7 @@ pub(crate) fn screenshot() -> Result {
         &picture.to_string_lossy(),
         &profile.to_string_lossy(),
     ];
-    let taken = run("/usr/bin/python3", &arguments);
+    let taken = run(&python, &arguments);
     run("kill", &[&ui.id().to_string()])?;
     ui.wait()
         .map_err(|error| format!("cannot stop zg ui: {error}"))?;

@@ -2,9 +2,12 @@
 //!
 //! Each part installs and builds what it needs, so that it can run alone.
 
+use std::process::Command;
+
+use crate::setup::{PYTEST_FOR_CI, Software, Venv, program, require, shown_by};
 use crate::steps::Steps;
-use crate::test::{self, SOAK, nextest, pytest};
-use crate::{Result, dist, execute, is_root, mutants, nemesis, output, release, setup};
+use crate::test::{self, Report, Runner, SOAK};
+use crate::{Result, dist, is_root, mutants, nemesis, output, release, setup};
 
 struct Part {
     name: &'static str,
@@ -41,8 +44,13 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "slow",
-        summary: "long tests, and each comparison on all kinds of workers",
+        summary: "the Rust tests that are too long or too many for CI",
         run: slow,
+    },
+    Part {
+        name: "lab",
+        summary: "the same for Python: all kinds of workers, Slurm's answers, MPI",
+        run: lab,
     },
     Part {
         name: "docker",
@@ -84,6 +92,39 @@ const PARTS: &[Part] = &[
 const DOCKER: &str = "test(soak::docker::)";
 const SERVERS: &str = "test(soak::servers::)";
 
+const JAVA: Software = program("java", "default-jre-headless");
+const DOCKER_DAEMON: Software = program("dockerd", "docker.io");
+
+const MPI: &[Software] = &[
+    program("mpirun.openmpi", "openmpi-bin"),
+    shown_by(
+        "the headers of Open MPI",
+        "echo '#include <mpi.h>' | mpicc.openmpi -E -",
+        "libopenmpi-dev",
+    ),
+    program("mpirun.mpich", "mpich"),
+    shown_by(
+        "the headers of MPICH",
+        "echo '#include <mpi.h>' | mpicc.mpich -E -",
+        "libmpich-dev",
+    ),
+];
+
+/// A real Slurm, with accounting.
+const SLURM: &[Software] = &[
+    program("slurmctld", "slurmctld"),
+    program("slurmd", "slurmd"),
+    program("sacctmgr", "slurm-client"),
+    program("slurmdbd", "slurmdbd"),
+    program("mariadb-install-db", "mariadb-server"),
+    shown_by(
+        "PMIx",
+        "find /usr/lib* -name libpmix.so | grep .",
+        "libpmix-dev",
+    ),
+    program("munged", "munge"),
+];
+
 /// Runs the part that the first word names, or all parts.
 pub(crate) fn soak(words: &[&str]) -> Result {
     let (parts, arguments) = match words {
@@ -93,7 +134,7 @@ pub(crate) fn soak(words: &[&str]) -> Result {
     if !is_root()? {
         return Err("`cargo xtask soak` creates users, networks and disks: run it as root".into());
     }
-    setup::for_tests()?;
+    require(setup::FOR_BUILD)?;
 
     let mut steps = Steps::default();
     for part in parts {
@@ -131,15 +172,14 @@ fn seeds(arguments: &[&str]) -> Result {
         filterset += &format!(" | (package({name}) - {SOAK})");
     }
 
-    execute(
-        nextest(&filterset)?
-            .args(arguments)
-            .env("PROPTEST_RNG_SEED", seed),
-    )
+    setup::for_test()?;
+    let mut tests = Runner::nextest(&filterset)?;
+    tests.args(arguments).env("PROPTEST_RNG_SEED", seed);
+    run_tests(&Runner::Nextest, &mut tests)
 }
 
 fn nemesis(arguments: &[&str]) -> Result {
-    setup::install(&["iproute2", "nftables"])?;
+    require(setup::NETWORKS)?;
     nemesis::nemesis(arguments)
 }
 
@@ -152,85 +192,137 @@ fn upgrade(arguments: &[&str]) -> Result {
 }
 
 fn fuzz(arguments: &[&str]) -> Result {
-    let mut targets = nextest("package(fuzz)")?;
+    let mut targets = Runner::nextest("package(fuzz)")?;
     targets.env("BOLERO_RANDOM_TEST_TIME_MS", "60000");
-    execute(targets.args(arguments))
+    run_tests(&Runner::Nextest, targets.args(arguments))
 }
 
-/// Runs all Rust tests of `soak` that no other part runs, so that none is lost, and then pytest.
-/// With arguments, it runs only the Rust tests.
+/// Runs all Rust tests of `soak` that no other part runs.
 fn slow(arguments: &[&str]) -> Result {
-    setup::for_clusters()?;
+    require(&[program("faketime", "faketime"), program("strace", "strace")])?;
     let filterset = format!("{SOAK} - package(sim) - {DOCKER} - {SERVERS}");
-    let of_rust = execute(nextest(&filterset)?.args(arguments));
-    if !arguments.is_empty() {
-        return of_rust;
-    }
+    rust_tests(&filterset, arguments)
+}
 
-    of_rust.and(test::python_tests(&["-m", "slow"]))
+fn lab(arguments: &[&str]) -> Result {
+    require(MPI)?;
+    require(&[program("sudo", "sudo"), program("xz", "xz-utils")])?;
+    require(&[shown_by(
+        "the tests of CPython",
+        "/usr/bin/python3 -c 'import test.test_concurrent_futures'",
+        "libpython3.11-testsuite",
+    )])?;
+
+    test::build()?;
+    let parallel = test::on_all_cpus();
+    python_tests(
+        &PYTEST_FOR_CI,
+        "slow",
+        &[&[parallel.as_str()], arguments].concat(),
+    )
 }
 
 fn docker(arguments: &[&str]) -> Result {
-    setup::for_clusters()?;
-    setup::install(&["docker.io"])?;
-    execute(nextest(DOCKER)?.args(arguments))
+    require(&[DOCKER_DAEMON])?;
+    rust_tests(DOCKER, arguments)
 }
 
 fn servers(arguments: &[&str]) -> Result {
-    setup::install(&["curl", "iproute2", "nginx", "prometheus"])?;
-    setup::python_packages("schemathesis", &["tests/cluster/requirements.txt"])?;
-    execute(nextest(SERVERS)?.args(arguments))
+    const SCHEMATHESIS: Venv = Venv {
+        name: "schemathesis",
+        requirements: &["tests/cluster/requirements.txt"],
+    };
+
+    require(&[
+        program("nginx", "nginx"),
+        program("prometheus", "prometheus"),
+    ])?;
+    SCHEMATHESIS.python()?;
+    rust_tests(SERVERS, arguments)
 }
 
 fn tools(arguments: &[&str]) -> Result {
-    setup::for_clusters()?;
-    // openapi-generator needs Java.
-    if output("java", &["-version"]).is_err() {
-        setup::install(&["default-jre-headless"])?;
-    }
-    let requirements = [setup::PYTEST, "tests/tools/requirements.txt"];
-    let python = setup::python_packages("pytest-tools", &requirements)?;
+    const TOOLS: Venv = Venv {
+        name: "pytest-tools",
+        requirements: &[
+            "tests/requirements.txt",
+            "tests/requirements-ci.txt",
+            "tests/tools/requirements.txt",
+        ],
+    };
 
+    require(&[MPI, &[JAVA]].concat())?;
     test::build()?;
-    execute(pytest(&python)?.args(["-m", "tools"]).args(arguments))
+    python_tests(&TOOLS, "tools", arguments)
 }
 
 fn public(arguments: &[&str]) -> Result {
-    setup::for_clusters()?;
-    setup::install(&["cmake", "default-jre-headless", "samtools"])?;
-    // Debian's npm conflicts with a Node.js from elsewhere, which brings its own.
-    if output("npm", &["--version"]).is_err() {
-        setup::install(&["npm"])?;
-    }
-    let python = setup::pytest()?;
-
+    require(&[
+        JAVA,
+        program("cmake", "cmake"),
+        program("npm", "npm"),
+        program("samtools", "samtools"),
+    ])?;
     test::build()?;
-    execute(pytest(&python)?.args(["-m", "public"]).args(arguments))
+    python_tests(&PYTEST_FOR_CI, "public", arguments)
 }
 
 fn slurm(arguments: &[&str]) -> Result {
-    setup::for_clusters()?;
-    setup::install(setup::SLURM)?;
-
-    let python = setup::pytest()?;
-    execute(pytest(&python)?.args(["-m", "real_slurm"]).args(arguments))
+    require(&[SLURM, MPI].concat())?;
+    python_tests(&PYTEST_FOR_CI, "real_slurm", arguments)
 }
 
 fn packages(arguments: &[&str]) -> Result {
-    setup::for_clusters()?;
-    setup::install(&[setup::SLURM, setup::CONTAINER_SYSTEMS].concat())?;
+    require(SLURM)?;
+    require(&[
+        DOCKER_DAEMON,
+        program("containerd", "containerd"),
+        program("runc", "runc"),
+        program("/usr/lib/cni/bridge", "containernetworking-plugins"),
+        program("docker-compose", "docker-compose"),
+        program("systemd-nspawn", "systemd-container"),
+    ])?;
     dist::dist(&[])?;
-
-    let python = setup::pytest()?;
-    execute(pytest(&python)?.args(["-m", "packages"]).args(arguments))
+    python_tests(&PYTEST_FOR_CI, "packages", arguments)
 }
 
 fn vm(arguments: &[&str]) -> Result {
-    setup::install(setup::VIRTUAL_MACHINE)?;
-    let python = setup::pytest()?;
-
+    require(&[
+        program("strip", "binutils"),
+        program("mke2fs", "e2fsprogs"),
+        program("mmdebstrap", "mmdebstrap"),
+        program("qemu-system-x86_64", "qemu-system-x86"),
+    ])?;
     test::build()?;
-    execute(pytest(&python)?.args(["-m", "vm"]).args(arguments))
+    python_tests(&PYTEST_FOR_CI, "vm", arguments)
+}
+
+fn rust_tests(filterset: &str, arguments: &[&str]) -> Result {
+    setup::for_ci()?;
+    run_tests(
+        &Runner::Nextest,
+        Runner::nextest(filterset)?.args(arguments),
+    )
+}
+
+fn python_tests(venv: &'static Venv, marker: &str, arguments: &[&str]) -> Result {
+    setup::for_ci()?;
+    let runner = Runner::Pytest(venv);
+    run_tests(
+        &runner,
+        runner.command()?.args(["-m", marker]).args(arguments),
+    )
+}
+
+fn run_tests(runner: &Runner, tests: &mut Command) -> Result {
+    let mut report = Report::default();
+    let result = report.run(runner, tests);
+    eprint!("{report}");
+
+    if result.is_ok() && report.is_empty() {
+        return Err("no test was selected".into());
+    }
+    result
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use crate::Result;
 pub(crate) struct Steps(Vec<Step>);
 
 struct Step {
-    name: &'static str,
+    name: String,
     time: Duration,
     result: Result,
 }
@@ -17,7 +17,7 @@ struct Step {
 impl Steps {
     /// Runs a step, and returns true if it has passed.
     #[expect(clippy::disallowed_methods, reason = "this is not a core")]
-    pub(crate) fn run(&mut self, name: &'static str, work: impl FnOnce() -> Result) -> bool {
+    pub(crate) fn run(&mut self, name: &str, work: impl FnOnce() -> Result) -> bool {
         eprintln!("\n== {name}");
         let started_at = Instant::now();
         let result = work();
@@ -25,6 +25,7 @@ impl Steps {
         eprintln!("== {name}: {} s", time.as_secs());
 
         let has_passed = result.is_ok();
+        let name = name.to_owned();
         self.0.push(Step { name, time, result });
         has_passed
     }

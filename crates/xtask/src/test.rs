@@ -1,100 +1,211 @@
-//! `cargo xtask check` and `cargo xtask test`.
+//! `cargo xtask test`: builds everything once, and runs the first tier of tests, or both.
 //!
 //! One commit has one verdict. So all seeds are fixed here, and steps run one after the other: a
 //! compiler beside a real cluster would make its timeouts expire. The rest belongs in `soak`.
 
-use std::path::PathBuf;
-use std::process::Command;
+mod junit;
+mod report;
+mod runner;
 
 use crate::steps::Steps;
-use crate::{Result, cargo, command, execute, is_root, run, setup, target, tidy};
+use crate::{Result, cargo, execute, setup, tidy};
+pub(crate) use report::Report;
+pub(crate) use runner::Runner;
 
 /// The filterset of the tests that only `cargo xtask soak` runs. Our own `soak.rs` has none.
 pub(crate) const SOAK: &str = "(test(/(^|::)soak::/) - package(xtask))";
-/// The filterset of the tests that start a cluster.
-const CLUSTERS: &str = "binary_id(zg::cluster)";
+/// The test that runs a real job even in a plain container. No complete run passes without it.
+const REAL_JOB: &str = "jobs::a_job_runs_on_any_machine";
 
-/// Runs the lints, and the tests that start no cluster.
-pub(crate) fn check() -> Result {
+struct Tier {
+    name: &'static str,
+    /// The value of nextest's `--run-ignored`.
+    run_ignored: &'static str,
+    pytest_arguments: &'static [&'static str],
+    python: &'static setup::Venv,
+    /// With this limit, a new end-to-end case replaces an old one, and the tier stays fast.
+    end_to_end_cases_max: usize,
+}
+
+const TEST: Tier = Tier {
+    name: "test",
+    run_ignored: "default",
+    pytest_arguments: &[],
+    python: &setup::PYTEST,
+    end_to_end_cases_max: 200,
+};
+
+const CI: Tier = Tier {
+    name: "ci",
+    run_ignored: "only",
+    pytest_arguments: &["-m", "ci"],
+    python: &setup::PYTEST_FOR_CI,
+    end_to_end_cases_max: 450,
+};
+
+#[derive(Default)]
+struct Options<'a> {
+    includes_ci: bool,
+    forbids_skips: bool,
+    filter: Filter<'a>,
+}
+
+/// Selects the tests to run.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Filter<'a> {
+    #[default]
+    All,
+    Crate(&'a str),
+    /// A part of their names.
+    Name(&'a str),
+}
+
+impl<'a> Options<'a> {
+    fn parse(words: &[&'a str], crates: &[String]) -> Result<Self> {
+        let mut options = Self::default();
+        for &word in words {
+            let is_name = word
+                .chars()
+                .all(|it| it.is_alphanumeric() || "_:".contains(it));
+            match word {
+                "--ci" => options.includes_ci = true,
+                "--no-skips" => options.forbids_skips = true,
+                _ if is_name && options.filter == Filter::All => {
+                    options.filter = if crates.iter().any(|name| name == word) {
+                        Filter::Crate(word)
+                    } else {
+                        Filter::Name(word)
+                    };
+                }
+                _ => {
+                    return Err(format!(
+                        "unexpected '{word}'. Give one crate or one part of a test's name: \
+                         cargo xtask test [--ci] [--no-skips] [FILTER]"
+                    ));
+                }
+            }
+        }
+        Ok(options)
+    }
+}
+
+pub(crate) fn test(words: &[&str]) -> Result {
+    let options = Options::parse(words, &tidy::crate_names()?)?;
+    let install = if options.includes_ci {
+        setup::for_ci
+    } else {
+        setup::for_test
+    };
+
     let mut steps = Steps::default();
-    check_steps(&mut steps);
+    if !(steps.run("setup", install) && steps.run("build", build)) {
+        return steps.finish();
+    }
+
+    let mut report = Report::default();
+    run_tier(&TEST, options.filter, &mut steps, &mut report);
+    if options.includes_ci {
+        run_tier(&CI, options.filter, &mut steps, &mut report);
+    }
+
+    steps.run("summary", || {
+        eprint!("{report}");
+        check_completeness(&report, &options)
+    });
     steps.finish()
 }
 
-/// Runs everything that CI runs.
-pub(crate) fn test() -> Result {
-    let mut steps = Steps::default();
-    if check_steps(&mut steps) && steps.run("setup for clusters", setup::for_clusters) {
-        steps.run("tests of clusters", cluster_tests);
-        steps.run("pytest", || python_tests(&[]));
-    }
-    steps.finish()
-}
+fn run_tier(tier: &Tier, filter: Filter<'_>, steps: &mut Steps, report: &mut Report) {
+    let name = tier.name;
+    let cases_before = report.end_to_end_count();
 
-/// Returns true if the programs were built. A failed lint or test does not stop the later steps.
-fn check_steps(steps: &mut Steps) -> bool {
-    if !steps.run("setup", setup::for_check) {
-        return false;
-    }
+    let selected = match filter {
+        Filter::All => format!("all() - {SOAK}"),
+        Filter::Crate(name) => format!("package(={name}) - {SOAK}"),
+        Filter::Name(part) => format!("test({part}) - {SOAK}"),
+    };
+    let end_to_end = format!("binary_id({})", junit::END_TO_END_BINARY);
 
-    steps.run("format", || run("cargo", &["fmt", "--all", "--check"]));
-    steps.run("tidy", tidy::tidy);
-    steps.run("ruff", ruff);
-    steps.run("licences", licences);
-    steps.run("clippy", clippy);
-    steps.run("rustdoc", rustdoc);
-
-    if !steps.run("build", build) {
-        return false;
-    }
-    steps.run("tests without a cluster", || {
-        execute(&mut nextest(&format!("all() - {CLUSTERS} - {SOAK}"))?)
+    steps.run(&format!("{name}: without a cluster"), || {
+        let filterset = format!("({selected}) - {end_to_end}");
+        rust_tests(tier, &filterset, cpu_count(), report)
     });
-    steps.run("examples in rustdoc", || {
-        execute(&mut cargo("test --locked --workspace --doc --quiet"))
+    // These wait for much of their time, so one more runs than there are CPUs.
+    steps.run(&format!("{name}: end to end, in Rust"), || {
+        let filterset = format!("({selected}) & {end_to_end}");
+        rust_tests(tier, &filterset, cpu_count() + 1, report)
     });
-    true
+    if !matches!(filter, Filter::Crate(_)) {
+        steps.run(&format!("{name}: end to end, in Python"), || {
+            python_tests(tier, filter, report)
+        });
+    }
+
+    steps.run(&format!("{name}: limit of end-to-end cases"), || {
+        check_limit(tier, report.end_to_end_count() - cases_before)
+    });
 }
 
-/// These tests wait for much of their time, so one more runs than there are CPUs.
-fn cluster_tests() -> Result {
-    let mut tests = nextest(&format!("{CLUSTERS} - {SOAK}"))?;
-    execute(tests.arg(format!("--test-threads={}", cpu_count() + 1)))
+fn rust_tests(tier: &Tier, filterset: &str, threads: usize, report: &mut Report) -> Result {
+    let mut tests = Runner::Nextest.command()?;
+    tests
+        .args(["--filterset", filterset, "--run-ignored", tier.run_ignored])
+        .args(["--no-tests=pass", "--status-level=slow"])
+        .arg(format!("--test-threads={threads}"));
+    report.run(&Runner::Nextest, &mut tests)
 }
 
-/// Each CPU runs one file at a time, because the tests of a file share a cluster.
-pub(crate) fn python_tests(arguments: &[&str]) -> Result {
-    let mut tests = pytest(&setup::pytest()?)?;
-    tests.arg("--dist=loadfile").args(arguments);
-    execute(tests.arg(format!("--numprocesses={}", cpu_count())))
+fn python_tests(tier: &Tier, filter: Filter<'_>, report: &mut Report) -> Result {
+    if !setup::PYTHON.is_present() {
+        let reason = format!("pytest, with all its cases, needs {}", setup::PYTHON);
+        report.skip(reason);
+        return Ok(());
+    }
+
+    let runner = Runner::Pytest(tier.python);
+    let mut tests = runner.command()?;
+    tests.args(tier.pytest_arguments).arg(on_all_cpus());
+    if let Filter::Name(part) = filter {
+        tests.args(["-k", part]);
+    }
+    report.run(&runner, &mut tests)
+}
+
+fn check_limit(tier: &Tier, count: usize) -> Result {
+    let limit = tier.end_to_end_cases_max;
+    eprintln!("{count} of at most {limit}");
+    if limit < count {
+        return Err(format!(
+            "there are {count}, but the limit is {limit}. Test a rule in a lower layer, or move a \
+             case to a later tier: see CONTRIBUTING.md"
+        ));
+    }
+    Ok(())
+}
+
+/// Fails if a run has left out more than it may.
+fn check_completeness(report: &Report, options: &Options<'_>) -> Result {
+    let skipped = report.skipped_count();
+    if options.forbids_skips && 0 < skipped {
+        return Err(format!("{skipped} skipped, but --no-skips allows none"));
+    }
+
+    match options.filter {
+        Filter::Crate(filter) | Filter::Name(filter) if report.is_empty() => Err(format!(
+            "no test matches '{filter}'. CONTRIBUTING.md shows how to run the later tiers"
+        )),
+        Filter::All if !report.has_passed(REAL_JOB) => Err(format!("{REAL_JOB} has not passed")),
+        Filter::All | Filter::Crate(_) | Filter::Name(_) => Ok(()),
+    }
+}
+
+/// The option that makes pytest use all CPUs.
+pub(crate) fn on_all_cpus() -> String {
+    format!("--numprocesses={}", cpu_count())
 }
 
 fn cpu_count() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
-}
-
-fn ruff() -> Result {
-    let python = setup::pytest()?;
-    run(&python, &["-m", "ruff", "check"])?;
-    run(&python, &["-m", "ruff", "format", "--check"])
-}
-
-/// Advisories are not checked, because they change without a commit.
-fn licences() -> Result {
-    run(
-        &setup::cargo_deny()?,
-        &["--locked", "check", "licenses", "bans", "sources"],
-    )
-}
-
-fn clippy() -> Result {
-    let line = "clippy --locked --workspace --all-targets --keep-going -- --deny warnings";
-    execute(&mut cargo(line))
-}
-
-fn rustdoc() -> Result {
-    let mut rustdoc = cargo("doc --locked --workspace --no-deps --keep-going");
-    execute(rustdoc.env("RUSTDOCFLAGS", "--deny warnings"))
 }
 
 /// Builds the tests, and the programs that they start.
@@ -103,30 +214,42 @@ pub(crate) fn build() -> Result {
     execute(&mut cargo(line))
 }
 
-/// The directory of the programs that `build` makes.
-pub(crate) fn programs() -> Result<PathBuf> {
-    Ok(target()?.join("debug"))
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// A command that runs the Rust tests of a filterset. For an ordinary user, it skips those that
-/// need root.
-pub(crate) fn nextest(filterset: &str) -> Result<Command> {
-    let mut nextest = cargo("nextest run --locked --workspace --filterset");
-    nextest.arg(filterset);
-
-    if is_root()? {
-        nextest.arg("--run-ignored=all");
-    } else if std::env::var_os("CI").is_some() {
-        return Err("tests that need root must not be skipped in CI: run this as root".into());
-    } else {
-        eprintln!("note: the tests that need root are skipped");
+    #[test]
+    fn a_case_beyond_the_limit_fails_its_tier() {
+        assert_eq!(check_limit(&TEST, 200), Ok(()));
+        assert!(check_limit(&TEST, 201).is_err());
+        assert_eq!(check_limit(&CI, 450), Ok(()));
+        assert!(check_limit(&CI, 451).is_err());
     }
-    Ok(nextest)
-}
 
-/// A command that runs the suite in `tests/` with this interpreter.
-pub(crate) fn pytest(python: &str) -> Result<Command> {
-    let mut pytest = command(python, &["-m", "pytest"]);
-    pytest.arg(format!("--programs={}", programs()?.display()));
-    Ok(pytest)
+    fn completeness(report: &Report, words: &[&str]) -> Result {
+        check_completeness(report, &Options::parse(words, &[]).unwrap())
+    }
+
+    #[test]
+    fn only_the_flag_makes_a_skip_fail() {
+        let mut report = Report::default();
+        report.skip("needs crun".into());
+
+        assert_eq!(completeness(&report, &["--ci", "images"]), Ok(()));
+        assert!(completeness(&report, &["--no-skips", "images"]).is_err());
+    }
+
+    #[test]
+    fn a_run_without_a_real_job_fails() {
+        let mut report = Report::default();
+        report.skip("needs crun".into());
+
+        assert!(completeness(&report, &[]).unwrap_err().contains(REAL_JOB));
+    }
+
+    #[test]
+    fn a_filter_that_matches_nothing_fails() {
+        let error = completeness(&Report::default(), &["tpyo"]).unwrap_err();
+        assert!(error.starts_with("no test matches 'tpyo'"));
+    }
 }

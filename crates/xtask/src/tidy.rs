@@ -99,6 +99,11 @@ fn check_documents(members: &[Member], violations: &mut Violations) -> Result {
     Ok(())
 }
 
+/// The names of the workspace's crates.
+pub(crate) fn crate_names() -> Result<Vec<String>> {
+    Ok(names(&members()?))
+}
+
 fn names(members: &[Member]) -> Vec<String> {
     members.iter().map(|member| member.name.clone()).collect()
 }
