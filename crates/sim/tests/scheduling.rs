@@ -258,7 +258,9 @@ fn the_cost_of_a_start_does_not_grow_with_waiting_jobs_or_workers() {
         for _ in 0..jobs {
             cluster.submit(JobPlan::new(1, behaviour));
         }
-        cluster.cancel(blocker);
+
+        // One of its programs may ignore SIGTERM, so the other jobs may end before it does.
+        cluster.client("cancel", |client, context| client.cancel(blocker, context));
         let (steps, runs) = (
             cluster.load_balancer().core.steps(),
             cluster.world.journal.runs.len(),
