@@ -312,6 +312,17 @@ impl Site {
                 let frame = heartbeat.frame(self.master.node, &[]);
                 self.master.send(came.from, frame);
             }
+            Message::LeaseRequest(asked, items) => {
+                let granted = wire::LeaseReply {
+                    request: asked.request,
+                    boot: asked.boot,
+                    lease_ms: TIMEOUT.as_millis() as u64,
+                    num_items: asked.num_items,
+                    ..wire::LeaseReply::DEFAULT
+                };
+                let frame = granted.frame(self.master.node, items);
+                self.master.send(came.from, frame);
+            }
             Message::WorkerSurvey(..) => {}
             // The worker is shutting down.
             Message::ChangeNode(..) => {}
