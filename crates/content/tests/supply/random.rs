@@ -17,7 +17,7 @@ use wire::{
 const BLOCK: u64 = BLOCK_SIZE as u64;
 const FILES: usize = 3;
 const HOLDERS: u64 = 3;
-const CASES: u32 = 400;
+const CASES: u32 = 4_000;
 
 /// How a holder responds to a request.
 #[derive(Clone, Copy, Debug)]
