@@ -91,7 +91,6 @@ fn repeat(ledger: &mut Ledger, input: LedgerInput<'_>, epoch_us: u64) -> Applied
             ledger.judge_wrong_output(job, owner, seller, epoch_us)
         }
         LedgerInput::NodeSuspect(protocol, node) => ledger.suspend(protocol, node, epoch_us),
-        // These rules cannot replay it. The change of the rules that follows excuses that.
         LedgerInput::ProjectOpened(name) => ledger.open_project(name, epoch_us),
         LedgerInput::WorkloadReported(at, state, message, data) => {
             ledger.report_workload(at, state, &message, &data, epoch_us)
