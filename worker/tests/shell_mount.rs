@@ -2,6 +2,7 @@
 //! is killed.
 
 use std::fs;
+use std::io::Read;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -122,17 +123,21 @@ fn stopping_the_worker_unmounts_even_if_the_mount_is_in_use() {
 fn a_killed_worker_leaves_no_mount_and_no_waiting_process() {
     xtask::needs!(Root, Fuse);
     let mut mounted = Mounted::new();
-    let inputs = [mounted.input(&bytes(64 * MIB), b"f")];
+    let content = bytes(64 * MIB);
+    let inputs = [mounted.input(&content, b"f")];
     let mut running = mounted.site.start_in_cluster();
+
+    // Only a verified file is opened with passthrough, and it is verified after its last block.
+    mounted.run(&inputs, "cat \"$ZG_INPUT_DIR/f\" >/dev/null");
+    let cached = stored(&mounted, &inputs[0]);
+    mounted.site.until("it is verified", |_| cached.exists());
+
     let read = "cat \"$ZG_INPUT_DIR/f\" >/dev/null; echo begun; exec sleep 1000";
     let job = mounted.begin(&inputs, read, "said");
     let path = format!("{}/fs/job/{job}/zg/work/f", mounted.dir().display());
     // With passthrough, this reader reads the cache file directly and does not depend on the
     // worker.
-    let mut passing = reader(&format!("exec 3<{path}; echo; sleep 2; exec cksum <&3"));
-    wait_until("the file is open", Duration::from_secs(10), || {
-        fs::read_link(format!("/proc/{}/fd/3", passing.id())).is_ok()
-    });
+    let mut passing = fs::File::open(&path).expect("it is mounted");
     let mut readers: Vec<Child> = (0..8)
         .map(|_| reader(&format!("while cat {path} >/dev/null 2>&1; do :; done")))
         .collect();
@@ -149,32 +154,10 @@ fn a_killed_worker_leaves_no_mount_and_no_waiting_process() {
             reader.try_wait().expect("we own it").is_some()
         });
     }
-    let read = passing.wait_with_output_of();
-    let expected = Command::new("cksum")
-        .stdin(fs::File::open(stored(&mounted, &inputs[0])).expect("it exists"))
-        .output();
-    assert_eq!(read, expected.expect("it runs").stdout);
-}
 
-trait OutputOf {
-    /// Returns its output after the first line.
-    fn wait_with_output_of(&mut self) -> Vec<u8>;
-}
-
-impl OutputOf for Child {
-    fn wait_with_output_of(&mut self) -> Vec<u8> {
-        let mut outcome = Vec::new();
-        std::io::Read::read_to_end(self.stdout.as_mut().expect("piped"), &mut outcome)
-            .expect("it prints a line");
-        self.wait().expect("it exits");
-        outcome.split_off(
-            outcome
-                .iter()
-                .position(|byte| *byte == b'\n')
-                .expect("a line")
-                + 1,
-        )
-    }
+    let mut read = Vec::new();
+    passing.read_to_end(&mut read).expect("it needs no worker");
+    assert!(read == content, "the {} bytes differ", read.len());
 }
 
 #[test]
