@@ -120,16 +120,23 @@ impl Running {
 
     /// The next message from the master.
     fn next(&mut self) -> Vec<u8> {
+        self.next_unless_exited().expect("the master runs")
+    }
+
+    fn next_unless_exited(&mut self) -> Option<Vec<u8>> {
         let clock = Clock::new();
         let end = clock.now() + PATIENCE;
         let mut next = None;
-        while next.is_none() && clock.now() < end {
+        let mut has_exited = false;
+        while next.is_none() && !has_exited {
+            assert!(clock.now() < end, "the master sends no message");
+            has_exited = self.child.try_wait().unwrap().is_some();
             self.endpoint
                 .wait(Some(clock.now() + Duration::from_millis(100)));
             self.endpoint
                 .drain(1, &mut |_, _, frames| next = Some(frames[0].to_vec()));
         }
-        next.expect("a message from the master")
+        next
     }
 
     fn next_text(&mut self) -> String {
@@ -199,6 +206,32 @@ fn acknowledged_jobs_survive_kill_9() {
     assert_eq!(jobs[0].counts.waiting, 1_000_000);
     master.send(submit(77, job(5), &a_spec(3)));
     assert_eq!(master.next_text(), "0: job_accepted #77 number 5");
+}
+
+// The page cache survives `kill -9`, so the test above would also pass without fsync.
+#[test]
+#[ignore = "ci"]
+fn a_master_whose_fsync_fails_acknowledges_nothing_and_exits() {
+    xtask::needs!(Root, Ptrace, Program("strace"));
+    let site = Site::new("");
+    let mut master = site.start();
+    master.send(submit(1, job(1), &a_spec(3)));
+    assert_eq!(master.next_text(), "0: job_accepted #1 number 1");
+
+    let mut strace = Command::new("strace")
+        .args(["-f", "-o", "/dev/null", "--inject=fdatasync:error=EIO"])
+        .arg(format!("--attach={}", master.child.id()))
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(strace.stderr.take().unwrap()).lines();
+    let line = lines.next().unwrap().unwrap();
+    assert!(line.contains("attached"), "{line}");
+
+    master.send(submit(2, job(2), &a_spec(3)));
+    assert_eq!(master.next_unless_exited(), None);
+    assert!(!master.child.wait().unwrap().success());
+    strace.wait().unwrap();
 }
 
 #[test]

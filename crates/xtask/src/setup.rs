@@ -56,6 +56,8 @@ const FOR_CI: &[Software] = &[
     ),
     // For `zg up`. The tests start their own sshd in each machine.
     program("sshd", "openssh-server"),
+    // Makes system calls fail.
+    program("strace", "strace"),
     // Clients of the REST API.
     program("curl", "curl"),
     program("openssl", "openssl"),

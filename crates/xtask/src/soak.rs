@@ -199,7 +199,7 @@ fn fuzz(arguments: &[&str]) -> Result {
 
 /// Runs all Rust tests of `soak` that no other part runs.
 fn slow(arguments: &[&str]) -> Result {
-    require(&[program("faketime", "faketime"), program("strace", "strace")])?;
+    require(&[program("faketime", "faketime")])?;
     let filterset = format!("{SOAK} - package(sim) - {DOCKER} - {SERVERS}");
     rust_tests(&filterset, arguments)
 }
