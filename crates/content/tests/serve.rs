@@ -1,7 +1,7 @@
 //! Tests of the responses to `file_request`.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt;
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{FileExt, PermissionsExt};
 
 use content::{Ask, Expected, Outline, Store, hash_bytes, outline_size};
 use wire::limit::MIB;
@@ -145,6 +145,7 @@ fn a_piece_that_the_reader_cannot_verify_is_not_sent_from_a_damaged_block() {
 
     // A failing disk changes neither the length nor the time.
     let path = store.path(file).expect("stored");
+    fs::set_permissions(&path, Permissions::from_mode(0o644)).expect("it is ours");
     let copy = File::options().write(true).open(path).expect("opened");
     let modified = copy.metadata().and_then(|it| it.modified());
     copy.write_all_at(b"damage", 100).expect("written");
