@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::Value;
 use xtask::DevProcess;
 
-use crate::{Result, cargo, execute, output, output_of, programs, setup};
+use crate::{Result, cargo, execute, output, output_of, programs, setup, shell};
 
 /// Finds the Python of the system, and none that the developer has in her home.
 pub(crate) const SYSTEM_PATH: &str = "/usr/bin:/bin";
@@ -112,7 +112,9 @@ fn errors_in(folder: &Path) -> String {
 }
 
 fn remove(folder: &Path) {
-    if let Err(error) = std::fs::remove_dir_all(folder) {
+    // Overlays leave directories without permissions.
+    let script = r#"chmod -R u+rwX "$1"; rm -rf "$1""#;
+    if let Err(error) = shell(script, &[&folder.to_string_lossy()]) {
         eprintln!("warning: cannot remove {}: {error}", folder.display());
     }
 }
