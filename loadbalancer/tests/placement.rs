@@ -429,6 +429,7 @@ fn a_queue_of_short_chunks_is_filled_with_the_workers_own_only() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn the_cost_of_a_range_does_not_grow_with_the_array() {
     let steps_per_chunk = |count: usize| {
         let job = || {

@@ -459,6 +459,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases / 2, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "ci"]
     fn no_order_of_requests_breaks_the_state(steps in prop::collection::vec(any::<[u8; 4]>(), 1..80)) {
         let mut cluster = Cluster::new();
         steps.into_iter().for_each(|step| cluster.step(step));

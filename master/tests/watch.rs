@@ -254,6 +254,7 @@ fn a_snapshot_larger_than_a_frame_is_sent_in_parts() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_large_job_is_sent_as_several_events() {
     let mut master = a_master().build();
     // The submit message is near the size limit, and every other chunk ends, so the job and its

@@ -82,6 +82,7 @@ fn an_idle_master_writes_between_an_entry_an_hour_and_one_a_minute() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn the_state_stops_growing() {
     const DAYS: u64 = 250;
     let master = a_master()

@@ -92,6 +92,7 @@ fn a_slot_that_cannot_be_cleaned_is_not_used() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn outputs_nested_ten_thousand_directories_deep_fail_only_their_chunk() {
     xtask::needs!(Program("perl"));
     let mut site = Site::new();

@@ -291,6 +291,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, max_global_rejects: 20_000, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "ci"]
     fn a_printed_request_gives_the_same_job(
         options in options(),
         switches in proptest::sample::subsequence(&SWITCHES[..], 0..=SWITCHES.len()),

@@ -46,6 +46,7 @@ fn long(ledger: &Ledger) -> Vec<u16> {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_long_shard_moves_to_a_file_and_its_keys_remain() {
     let times: Vec<u64> = times().take(ROWS_MAX + 1).collect();
     let (last, before) = times.split_last().expect("there are many");

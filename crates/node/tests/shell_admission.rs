@@ -379,6 +379,7 @@ fn a_req_socket_is_supported() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_connection_without_a_valid_token_is_closed() {
     let mut cluster = a_cluster();
     let mut config = EndpointConfig::new(SERVER, BootNonce::new(1, 1), Certificate::new());

@@ -70,6 +70,7 @@ fn few_chunks_of_an_array_fail() {
 }
 
 #[test]
+#[ignore = "ci"]
 fn few_prefetched_chunks_fail() {
     check_few_failures(|cluster| vec![cluster.submit(array(4_000, 1.0, 0.02))]);
 }

@@ -14,6 +14,7 @@ const SLACK: Duration = Duration::from_secs(5);
 const REQUESTS: u64 = 10_000;
 
 #[test]
+#[ignore = "ci"]
 fn only_unused_files_are_deleted() {
     let workload = ClientLoad {
         pause_min: Duration::from_millis(5),

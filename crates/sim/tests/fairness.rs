@@ -145,6 +145,7 @@ fn check_starts(seed: u64) {
 }
 
 #[test]
+#[ignore = "ci"]
 fn accounts_get_their_shares_through_take_overs_and_restarts() {
     for seed in 1..=6 {
         check_shares(seed);

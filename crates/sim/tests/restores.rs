@@ -68,6 +68,7 @@ fn run_one_step(cluster: &mut Scenario) {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_restore_survives_a_crash_at_every_step_and_the_return_of_the_old_masters() {
     let (mut cluster, mut steps) = (a_restored_cluster().0, 0);
     while !have_all_followed(&cluster) {

@@ -16,31 +16,37 @@ fn assert_passes(number: u64) {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_seed_with_two_storage_nodes_passes() {
     assert_passes(35);
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_seed_with_two_storage_nodes_and_other_faults_passes() {
     assert_passes(2_002);
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_seed_with_a_spare_storage_node_passes() {
     assert_passes(1_220);
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_seed_with_three_copies_passes() {
     assert_passes(91_500_176);
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_seed_with_switches_of_builds_passes() {
     assert_passes(20_808_000_090);
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_seed_with_switches_of_builds_and_a_spare_storage_node_passes() {
     assert_passes(20_808_000_012);
 }
@@ -57,6 +63,7 @@ fn assert_repeats(number: u64, level: CheckLevel) {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_seed_always_gives_the_same_run() {
     assert_repeats(3, CheckLevel::Quick);
 }

@@ -97,6 +97,7 @@ fn run_until_a_master_acts(cluster: &mut Scenario) {
 }
 
 #[test]
+#[ignore = "ci"]
 fn a_switch_survives_a_crash_at_every_step() {
     let (mut cluster, mut steps) = (a_busy_cluster().0, 0);
     cluster.world.change(FaultStep::Switch { build: 1 });

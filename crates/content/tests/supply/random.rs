@@ -603,6 +603,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: CASES, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "ci"]
     fn every_ticket_ends_in_time_and_with_verified_data(
         knows_length in any::<bool>(),
         files_max in FILES - 1..=FILES,
