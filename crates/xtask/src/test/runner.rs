@@ -29,6 +29,8 @@ impl Runner {
                 let mut pytest = command(&venv.python()?, &["-m", "pytest"]);
                 pytest.arg(format!("--programs={}", programs()?.display()));
                 pytest.arg(format!("--junitxml={}", self.junit_file()?.display()));
+                // Our summary groups the skips by reason, so pytest lists only failures and errors.
+                pytest.arg("-rfE");
                 Ok(pytest)
             }
         }
