@@ -336,7 +336,8 @@ fn a_program_that_forks_and_exits_forever_is_killed() {
 #[test]
 fn a_program_may_handle_sigterm() {
     let (mut dir, mut slot) = (SlotDir::new(), a_slot());
-    let start = dir.script("trap 'exit 7' TERM; sleep 1000 & echo $$ >ready; wait");
+    // A child that is forked after `trap` has the handler for a moment, and may swallow the signal.
+    let start = dir.script("sleep 1000 & trap 'exit 7' TERM; echo $$ >ready; wait");
     let run = start.run;
     started(&mut slot, start);
     dir.pid_in("ready");
