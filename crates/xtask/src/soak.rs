@@ -99,13 +99,13 @@ const MPI: &[Software] = &[
     program("mpirun.openmpi", "openmpi-bin"),
     shown_by(
         "the headers of Open MPI",
-        "echo '#include <mpi.h>' | mpicc.openmpi -E -",
+        "mpicc.openmpi -E -x c -include mpi.h /dev/null",
         "libopenmpi-dev",
     ),
     program("mpirun.mpich", "mpich"),
     shown_by(
         "the headers of MPICH",
-        "echo '#include <mpi.h>' | mpicc.mpich -E -",
+        "mpicc.mpich -E -x c -include mpi.h /dev/null",
         "libmpich-dev",
     ),
 ];
