@@ -7,7 +7,7 @@ use std::process::Command;
 
 use crate::gateway::abuse::with_strict_gateway;
 use crate::monitoring::RULES;
-use crate::support::{Dev, Http, Process, ZG, free_port, run};
+use crate::support::{Dev, Http, Process, SOON, ZG, free_port, run_within};
 
 /// Uses the nginx settings from the documentation.
 #[test]
@@ -188,9 +188,12 @@ fn the_api_matches_its_openapi_document() {
         .arg("--config-file")
         .arg(settings)
         .args(["run", &format!("http://{}/openapi.json", http.address)]);
-    let output = run(command
+    command
         .env("ZG_TOKEN", &http.token)
-        .current_dir(dev.folder()));
+        .current_dir(dev.folder());
+
+    // It needs almost three minutes on two idle cores.
+    let output = run_within(12 * SOON, &mut command);
     assert_eq!(output.code, Some(0), "{}\n{}", output.text(), output.stderr);
 
     // The cluster still runs jobs.

@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -86,6 +87,11 @@ pub fn copy_program(from: impl AsRef<Path>, to: impl AsRef<Path>) {
 
 /// Runs a command to completion. Kills it and panics if it takes longer than three times `SOON`.
 pub fn run(command: &mut Command) -> CommandOutput {
+    run_within(3 * SOON, command)
+}
+
+/// Like `run`, with another time limit.
+pub fn run_within(limit: Duration, command: &mut Command) -> CommandOutput {
     let folder = short_folder();
     let path = |name: &str| folder.path().join(name);
     let file = |name: &str| File::create(path(name)).expect("a file");
@@ -94,7 +100,7 @@ pub fn run(command: &mut Command) -> CommandOutput {
         .stderr(file("err"))
         .spawn()
         .expect("it starts");
-    let status = until_within(3 * SOON, || child.try_wait().expect("it is ours"));
+    let status = until_within(limit, || child.try_wait().expect("it is ours"));
     let stderr =
         String::from_utf8_lossy(&fs::read(path("err")).expect("it was written")).into_owned();
     let Some(status) = status else {

@@ -16,7 +16,7 @@ mod people;
 mod processes;
 mod wait;
 
-pub use command::{CommandOutput, ZG, command, copy_program, role_command, run, zg};
+pub use command::{CommandOutput, ZG, command, copy_program, role_command, run, run_within, zg};
 pub use dev::Dev;
 pub use disk::{Folder, SmallDisk, short_folder, with_own_scratch};
 pub use gate::Gate;
