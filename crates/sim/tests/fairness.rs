@@ -38,13 +38,12 @@ fn seconds_of(cluster: &Scenario, job: JobId) -> f64 {
     times.sum()
 }
 
-/// `tolerance` is a fraction of the mean.
 #[track_caller]
-fn assert_fair(amounts: &[f64], tolerance: f64, what: &str) {
+fn assert_within_a_fifth(amounts: &[f64], what: &str) {
     let mean = amounts.iter().sum::<f64>() / amounts.len() as f64;
     let is_fair = amounts
         .iter()
-        .all(|amount| (amount / mean - 1.0).abs() < tolerance);
+        .all(|amount| (amount / mean - 1.0).abs() < 0.2);
     assert!(is_fair, "{what}: {amounts:.0?}");
 }
 
@@ -88,11 +87,7 @@ fn check_shares(seed: u64) {
         .iter()
         .map(|(job, size)| seconds_of(&cluster, *job) * size)
         .collect();
-
-    // An account is ahead by about half of its chunk. On a single worker, the largest chunk is most
-    // of an account's recent use, so that its owner gets about a fifth more than the mean.
-    let tolerance = if workers == 1 { 0.3 } else { 0.2 };
-    assert_fair(&used, tolerance, &format!("seed {seed}"));
+    assert_within_a_fifth(&used, &format!("seed {seed}"));
 }
 
 /// A job that fits the cluster and the limits of `check_starts`.
@@ -179,7 +174,7 @@ fn long_wide_chunks_get_no_more_than_short_narrow_ones() {
 
         cluster.run(300 * SECOND);
         let used = streams.map(|(job, gpus)| seconds_of(&cluster, job) * gpus);
-        assert_fair(&used, 0.2, &format!("{half_life:?}"));
+        assert_within_a_fifth(&used, &format!("{half_life:?}"));
     }
 }
 
