@@ -1,14 +1,16 @@
 //! Queries for the cluster's state: jobs, chunks, files, nodes and status.
 
+use std::collections::BTreeSet;
+
 use wire::query::{
     ChunkOfJob, FindJob, GetFile, GetJob, GetStatus, ListFileUsers, ListFiles, ListInputCounts,
     ListJobs, ListNodes, ListQuestion, ListRunning, ListStates, ListSurveys, Paging, Question,
 };
 use wire::record::{FileRecord, JobRecord, NodeInputs, NodeRecord, StateRecord, StatusRecord};
 use wire::survey::{NodeSurvey, Survey};
-use wire::{ErrorCode, FileId, JobId, MasterAddress, NodeId, ToClient};
+use wire::{ArraySpec, ErrorCode, FileId, JobId, MasterAddress, NodeId, ToClient};
 
-use crate::{ClientError, Connection, JobSelector};
+use crate::{ClientError, Connection, JobSelector, array_text};
 
 impl Connection {
     /// Sends a query to the masters. The answer includes everything that this connection has
@@ -156,36 +158,52 @@ impl Connection {
         Ok(parts)
     }
 
-    /// Returns the selected jobs and graphs. `JobSelector::All` includes ended ones only with
-    /// `ended_too`.
+    /// Returns the selected jobs and graphs, each once, in the order of their numbers.
+    /// `JobSelector::All` includes ended ones only with `ended_too`.
     pub fn select_jobs(
         &mut self,
         selector: &JobSelector,
         ended_too: bool,
     ) -> Result<Vec<JobRecord>, ClientError> {
-        match selector {
-            JobSelector::One(text) => Ok(vec![self.job_or_graph(text)?]),
-            JobSelector::All => self.jobs(ended_too),
-            JobSelector::Numbers(numbers) => {
-                let mut jobs = self.jobs(true)?;
-                // A range may have gaps, but a single number must exist.
-                let mut named = numbers
-                    .parts
-                    .iter()
-                    .filter(|(first, last, _)| first == last)
-                    .map(|(first, ..)| *first);
-                if let Some(missing) =
-                    named.find(|number| jobs.iter().all(|job| job.number != *number))
-                {
-                    return Err(ClientError::NotFound(format!("no job '{missing}'")));
+        let mut jobs = match selector {
+            JobSelector::One(text) => vec![self.job_or_graph(text)?],
+            JobSelector::All => self.jobs(ended_too)?,
+            JobSelector::Numbers(numbers) => self.numbered_jobs(numbers)?,
+            JobSelector::Several(selectors) => {
+                let mut jobs = Vec::new();
+                for selector in selectors {
+                    jobs.extend(self.select_jobs(selector, ended_too)?);
                 }
-                jobs.retain(|job| numbers.index(job.number).is_some());
-                if jobs.is_empty() {
-                    return Err(ClientError::NotFound(format!("no job '{selector}'")));
-                }
-                Ok(jobs)
+                jobs
+            }
+        };
+
+        jobs.sort_by_key(|job| job.number);
+        jobs.dedup_by_key(|job| job.number);
+        Ok(jobs)
+    }
+
+    /// Returns the jobs with these numbers. A single number must exist, and may belong to another
+    /// account. A range selects only this account's jobs, so that an operator does not cancel or
+    /// delete the jobs that others have submitted in between.
+    fn numbered_jobs(&mut self, numbers: &ArraySpec) -> Result<Vec<JobRecord>, ClientError> {
+        let mut jobs = self.jobs(true)?;
+        jobs.retain(|job| numbers.index(job.number).is_some());
+
+        let own: BTreeSet<u64> = jobs.iter().map(|job| job.number).collect();
+        for (first, last, _) in &numbers.parts {
+            if first == last && !own.contains(first) {
+                jobs.push(self.job_or_graph(&first.to_string())?);
             }
         }
+
+        if jobs.is_empty() {
+            return Err(ClientError::NotFound(format!(
+                "no job '{}': a range selects only your own jobs",
+                array_text(numbers)
+            )));
+        }
+        Ok(jobs)
     }
 
     /// Returns the jobs that use a file, directly or in a directory.

@@ -16,6 +16,8 @@ pub enum JobSelector {
     /// Job numbers.
     Numbers(ArraySpec),
     All,
+    /// The jobs that any of these selectors selects.
+    Several(Vec<JobSelector>),
 }
 
 /// A selection of chunks of one job.
@@ -99,25 +101,19 @@ impl FromStr for JobSelector {
 }
 
 impl JobSelector {
-    /// Combines the words of a command line. Several words must be numbers or ranges, such as
-    /// those that `zg list -q` prints, and must not overlap.
-    pub fn union(words: &[Self]) -> Result<Self, ParseError> {
+    /// Combines the words of a command line. A list of numbers, such as the output of `zg list -q`,
+    /// becomes `Numbers`, which does not need a query for each job.
+    pub fn union(words: &[Self]) -> Self {
         if let [word] = words {
-            return Ok(word.clone());
+            return word.clone();
         }
 
         let texts: Vec<String> = words.iter().map(Self::to_string).collect();
         // A word that begins with 0 is the prefix of a UUID.
         let has_prefix = texts.iter().any(|text| text.starts_with('0'));
         match ArraySpec::parse(&texts.join(",")) {
-            Ok(numbers) if !has_prefix && numbers.running_max.is_none() => {
-                Ok(Self::Numbers(numbers))
-            }
-            _ => Err(ParseError {
-                value: texts.join(" "),
-                what: "a list of different job numbers",
-                examples: "'1 3 5-8'; other jobs need one command each",
-            }),
+            Ok(numbers) if !has_prefix && numbers.running_max.is_none() => Self::Numbers(numbers),
+            _ => Self::Several(words.to_vec()),
         }
     }
 }
@@ -183,6 +179,10 @@ impl fmt::Display for JobSelector {
             Self::One(text) => f.write_str(text),
             Self::Numbers(array) => f.write_str(&array_text(array)),
             Self::All => f.write_str("all"),
+            Self::Several(selectors) => {
+                let words: Vec<String> = selectors.iter().map(Self::to_string).collect();
+                f.write_str(&words.join(" "))
+            }
         }
     }
 }
@@ -236,16 +236,16 @@ mod tests {
     }
 
     #[test]
-    fn several_words_must_be_numbers() {
-        let union = |line: &str| {
-            let words: Vec<_> = line.split(' ').map(|word| word.parse().unwrap()).collect();
-            JobSelector::union(&words)
+    fn several_words_may_be_of_any_kind() {
+        let words = |line: &str| -> Vec<JobSelector> {
+            line.split(' ').map(|word| word.parse().unwrap()).collect()
         };
+        let union = |line| JobSelector::union(&words(line));
 
-        assert_eq!(union("train"), Ok(JobSelector::One("train".into())));
-        assert_eq!(union("9 1,3 5-8"), Ok(numbers("9,1,3,5-8")));
+        assert_eq!(union("train"), JobSelector::One("train".into()));
+        assert_eq!(union("9 1,3 5-8"), numbers("9,1,3,5-8"));
         for line in ["1 train", "1 all", "1 last", "1 0192", "1 0192-3000", "1 1"] {
-            assert_eq!(union(line).unwrap_err().value, line);
+            assert_eq!(union(line), JobSelector::Several(words(line)));
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
-use client::{ClientError, Cluster, Connection, JobDraft, Pacing};
+use client::{ClientError, Cluster, Connection, JobDraft, JobSelector, Pacing};
 use ledger::{Rejection, Reply};
 use node::settings::Server;
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, PeerClass};
@@ -524,6 +524,54 @@ fn a_refusal_is_returned_at_once_with_the_masters_message() {
         ("unknown_job", "no job '9'")
     );
     assert_eq!(master.received().len(), 1);
+}
+
+/// Selects jobs as an operator who owns jobs 1 and 3. Job 2, named "theirs", belongs to a user.
+fn select_as_operator(line: &str) -> Result<Vec<u64>, ClientError> {
+    let (folder, own) = certificates();
+    let script = |message: Message<'_>, _| {
+        let Message::Query(query, body) = message else {
+            panic!("a query is expected")
+        };
+        let request = query.request;
+        let job = |number| a_job(number, JobState::Waiting);
+
+        vec![match AnyQuestion::from_record(body) {
+            Ok(AnyQuestion::ListJobs(_)) => jobs(request, 0, &[job(1), job(3)]),
+            Ok(AnyQuestion::FindJob(find)) if ["2", "theirs"].contains(&&*find.word) => {
+                answer(request, &job(2).to_record())
+            }
+            _ => refused(request, ErrorCode::UnknownJob, "no such job"),
+        }]
+    };
+    let master = ScriptedMaster::start(folder.path(), Box::new(script));
+
+    let words = line.split(' ').map(|word| word.parse().expect("a job"));
+    let selector = JobSelector::union(&Vec::from_iter(words));
+    let selected = connect(own, &[&master]).select_jobs(&selector, true)?;
+    Ok(selected.iter().map(|job| job.number).collect())
+}
+
+#[test]
+fn a_list_of_numbers_may_include_the_job_of_another_account() {
+    assert_eq!(select_as_operator("3 2").expect("both exist"), [2, 3]);
+}
+
+#[test]
+fn a_list_with_an_unknown_number_selects_nothing() {
+    let error = select_as_operator("1 9").expect_err("9 is unknown");
+    assert_eq!(error.word(), "unknown_job");
+}
+
+#[test]
+fn a_range_skips_the_jobs_of_other_accounts() {
+    assert_eq!(select_as_operator("1-9").expect("two exist"), [1, 3]);
+}
+
+#[test]
+fn a_list_may_mix_names_and_numbers_and_selects_each_job_once() {
+    let selected = select_as_operator("theirs 3-9 2").expect("all exist");
+    assert_eq!(selected, [2, 3]);
 }
 
 #[test]

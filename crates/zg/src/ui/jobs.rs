@@ -3,7 +3,6 @@
 use clap::Args;
 use client::escape::printable;
 use client::quantity::{age_text, size_text};
-use client::report::Failure;
 use client::request::Text;
 use client::{JobSelector, shape};
 use serde_json::{Map, Value, json};
@@ -22,14 +21,9 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    pub fn selector(&self) -> Result<JobSelector, Failure> {
-        union(&self.job)
+    pub fn selector(&self) -> JobSelector {
+        JobSelector::union(&self.job)
     }
-}
-
-/// Combines the words that select jobs.
-pub fn union(words: &[JobSelector]) -> Result<JobSelector, Failure> {
-    JobSelector::union(words).map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// The columns of `list_row`.
@@ -82,7 +76,9 @@ pub fn list_row(job: &JobRecord, now: WallTime) -> Vec<String> {
 pub fn one_or_all(selector: &JobSelector, mut values: Vec<Value>) -> (&'static str, Value) {
     match selector {
         JobSelector::One(_) => ("job", values.pop().unwrap_or_default()),
-        JobSelector::Numbers(_) | JobSelector::All => ("jobs", values.into()),
+        JobSelector::Numbers(_) | JobSelector::All | JobSelector::Several(_) => {
+            ("jobs", values.into())
+        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! `zg job cancel`.
 
+use std::cmp::Reverse;
+
 use clap::Args;
 use client::report::Failure;
 use client::selected::select_chunks;
@@ -9,8 +11,8 @@ use terminal::context::{CommandResult, Context};
 use wire::record::JobRecord;
 use wire::{ChunkRange, ChunkSet, ErrorCode, JobId};
 
-use super::change::resolve;
-use crate::ui::jobs::{one_or_all, union};
+use super::change::{resolve, to_change};
+use crate::ui::jobs::one_or_all;
 
 /// Cancel jobs
 #[derive(Args)]
@@ -22,37 +24,12 @@ pub struct CancelCommand {
 
 impl CancelCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
-        let mut selector = combine(self.job)?;
         let connection = &mut context.connect()?;
         let output = &context.output;
-        if let Selector::Jobs(JobSelector::One(word))
-        | Selector::Chunks(ChunkSelector { job: word, .. }) = &mut selector
-        {
-            resolve(connection, word)?;
-        }
 
-        let mut ranges: Vec<(JobRecord, ChunkRange)> = Vec::new();
-        let named = match &selector {
-            Selector::Jobs(jobs) => {
-                let all = |job: JobRecord| (job, ChunkRange::new(0, u32::MAX));
-                // Cancel the newest job first. Otherwise, canceling a job could start a later job
-                // that waits for it to end.
-                ranges.extend(
-                    connection
-                        .select_parts(jobs, false)?
-                        .into_iter()
-                        .rev()
-                        .map(all),
-                );
-                jobs.clone()
-            }
-            Selector::Chunks(chunks) => {
-                let job = connection.job(&chunks.job)?;
-                let selected = select(connection, &job, chunks)?;
-                ranges.extend(selected.ranges().map(|range| (job.clone(), range)));
-                JobSelector::One(chunks.job.clone())
-            }
-        };
+        let words: Vec<JobSelector> = self.job.iter().map(jobs_of).collect();
+        let named = JobSelector::union(&words);
+        let ranges = select_ranges(connection, self.job)?;
 
         let each: Vec<(JobId, ChunkRange)> = ranges
             .iter()
@@ -89,24 +66,42 @@ impl CancelCommand {
     }
 }
 
-/// Combines the words of the command line: several jobs, or the chunks of one.
-fn combine(mut words: Vec<Selector>) -> Result<Selector, Failure> {
-    if words.len() == 1 {
-        return Ok(words.remove(0));
+fn jobs_of(word: &Selector) -> JobSelector {
+    match word {
+        Selector::Jobs(jobs) => jobs.clone(),
+        Selector::Chunks(chunks) => JobSelector::One(chunks.job.clone()),
     }
+}
 
-    let mut jobs = Vec::new();
+/// Returns the chunks to cancel, with the newest job first. Otherwise, canceling a job could start
+/// a later job that waits for it to end.
+fn select_ranges(
+    connection: &mut Connection,
+    words: Vec<Selector>,
+) -> Result<Vec<(JobRecord, ChunkRange)>, Failure> {
+    let mut ranges = Vec::new();
+    let mut whole_jobs = Vec::new();
     for word in words {
         match word {
-            Selector::Jobs(selector) => jobs.push(selector),
-            Selector::Chunks(ChunkSelector { job, .. }) => {
-                let message = format!("the chunks of job {job} must be the only argument");
-                let hint = format!("List them with commas, for example: zg cancel {job}.3,5");
-                return Err(Failure::usage(message).hint(hint));
+            Selector::Jobs(jobs) => whole_jobs.push(jobs),
+            Selector::Chunks(mut chunks) => {
+                resolve(connection, &mut chunks.job)?;
+                let job = connection.job(&chunks.job)?;
+                let selected = select(connection, &job, &chunks)?;
+                ranges.extend(selected.ranges().map(|range| (job.clone(), range)));
             }
         }
     }
-    union(&jobs).map(Selector::Jobs)
+
+    if !whole_jobs.is_empty() {
+        let selector = to_change(connection, JobSelector::union(&whole_jobs))?;
+        for job in connection.select_parts(&selector, false)? {
+            ranges.push((job, ChunkRange::new(0, u32::MAX)));
+        }
+    }
+
+    ranges.sort_by_key(|(job, _)| Reverse(job.number));
+    Ok(ranges)
 }
 
 fn canceled_json(job: &JobRecord, count: u64) -> Value {

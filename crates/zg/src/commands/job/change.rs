@@ -10,13 +10,19 @@ use wire::change::JobStep;
 
 use crate::ui::jobs::one_or_all;
 
-/// Replaces the word for one job by its UUID, by the stricter rules for commands that change a job.
+/// Replaces each word for one job by its UUID, by the stricter rules for commands that change a job.
 pub fn to_change(
     connection: &mut Connection,
     mut selector: JobSelector,
 ) -> Result<JobSelector, Failure> {
-    if let JobSelector::One(word) = &mut selector {
-        resolve(connection, word)?;
+    let selectors = match &mut selector {
+        JobSelector::Several(selectors) => selectors.as_mut_slice(),
+        single => std::slice::from_mut(single),
+    };
+    for selector in selectors {
+        if let JobSelector::One(word) = selector {
+            resolve(connection, word)?;
+        }
     }
     Ok(selector)
 }

@@ -32,7 +32,7 @@ impl InfoCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
-        let selector = &self.jobs.selector()?;
+        let selector = &self.jobs.selector();
 
         let jobs = connection.select_jobs(selector, true)?;
         let mut values = Vec::new();

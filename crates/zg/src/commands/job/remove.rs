@@ -23,7 +23,7 @@ impl RemoveCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
-        let selector = &to_change(connection, self.jobs.selector()?)?;
+        let selector = &to_change(connection, self.jobs.selector())?;
 
         let mut jobs = connection.select_parts(selector, true)?;
         // `all` means all ended jobs. A job that was named and has not ended is an error.

@@ -31,7 +31,7 @@ impl WaitCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
-        let selector = &self.jobs.selector()?;
+        let selector = &self.jobs.selector();
 
         let deadline = self
             .timeout

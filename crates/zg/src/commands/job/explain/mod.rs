@@ -31,7 +31,7 @@ impl ExplainCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
-        let selector = &self.jobs.selector()?;
+        let selector = &self.jobs.selector();
 
         let mut values = Vec::new();
         let mut texts = Vec::new();
