@@ -36,7 +36,7 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
     let output = zg(&["cluster", "init", "c", "--master", &first])
         .expect_success()
         .text();
-    assert!(output.contains("zg-master m1/settings.toml"), "{output}");
+    assert!(output.contains("zg master m1/settings.toml"), "{output}");
 
     zg(&["cluster", "init", "c", "--master", &first])
         .expect_error(2, &["already contains a cluster"]);

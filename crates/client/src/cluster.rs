@@ -18,6 +18,7 @@ use wire::{ClientKey, NodeId, Role};
 use crate::ClientError;
 use crate::dev_notes::running_dev;
 pub use crate::dev_notes::{forget_running, note_running, notes_dir};
+use crate::escape::quoted;
 use crate::key::Secret;
 use crate::known_clusters::KnownClusters;
 
@@ -26,6 +27,9 @@ pub const CLUSTER_VARIABLE: &str = "ZG_CLUSTER";
 
 /// The file that marks the directory of a cluster that `zg up` has made, and lists its machines.
 pub const UP_FILE: &str = "up.json";
+
+/// The name of the cluster that `zg up` and `zg down` use without `--cluster`.
+pub const UP_NAME: &str = "up";
 
 /// Number of endpoints of one master that cluster.toml keeps.
 const ENDPOINTS_PER_MASTER_MAX: usize = 3;
@@ -50,6 +54,26 @@ struct ClusterFile {
     masters: Vec<Server>,
     #[serde(default)]
     via: Via,
+}
+
+/// Returns the command line `zg WORDS` for the cluster that `zg up` has made in `dir`. `zg up` and
+/// `zg down` ignore the current cluster, so any cluster but the default one must be named.
+pub fn up_command(dir: &Path, words: &str) -> String {
+    match dir.file_name().filter(|name| *name != UP_NAME) {
+        Some(name) => format!("zg {words} --cluster {}", quoted(name)),
+        None => format!("zg {words}"),
+    }
+}
+
+/// Returns the command that starts the cluster in `dir`, if `zg up` or `zg dev` has made it.
+pub fn start_command(dir: &Path) -> Option<String> {
+    if dir.join(UP_FILE).exists() {
+        Some(up_command(&dir.canonicalize().ok()?, "up"))
+    } else if dir.join("master1").exists() {
+        Some(format!("zg dev --dir {}", quoted(dir)))
+    } else {
+        None
+    }
 }
 
 impl Cluster {

@@ -68,7 +68,7 @@ pub use node::quantity::{self, ParseError};
 pub use output::{OutputCursor, ReadOutcome};
 pub use read::ReadList;
 pub use request::JobRequest;
-pub use rerun::Rerun;
+pub use rerun::{Rerun, resubmit_command};
 pub use results::{
     Destination, Fetched, RemainsChoice, ResultDirectoryNames, ResultEntry, ResultPages,
     ResultSelector, directory_name, directory_of,

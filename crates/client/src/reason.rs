@@ -400,9 +400,11 @@ fn budget_reason(job: &JobRecord) -> Option<WaitReason> {
         "does not cover the next minute of another chunk: it has used"
     };
     let text = format!(
-        "the budget of {} {state} {used} of {limit} {} per {}. An operator can raise it: \
-         zg budget set",
-        record.holder, record.unit, record.budget.period
+        "the budget of {holder} {state} {used} of {limit} {unit} per {period}. An operator can raise it: \
+         zg budget set {holder} AMOUNT {unit} --per {period}",
+        holder = record.holder,
+        unit = record.unit,
+        period = record.budget.period
     );
     Some(WaitReason::new("budget", text))
 }

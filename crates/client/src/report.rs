@@ -11,6 +11,7 @@ use node::Clock;
 use serde_json::json;
 use wire::ErrorCode;
 
+use crate::cluster::start_command;
 use crate::error::OUTAGES;
 use crate::escape::printable;
 use crate::{ClientError, OnProgress, ReadError};
@@ -101,6 +102,10 @@ impl Failure {
         self
     }
 
+    pub fn has_code(&self, code: ErrorCode) -> bool {
+        self.code == code.word()
+    }
+
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = hint.into();
         self
@@ -181,23 +186,11 @@ impl From<ClientError> for Failure {
                 "See: ls -la {}; or choose another with --cluster or ZG_CLUSTER",
                 path.display()
             ),
-            ClientError::Cluster { .. } => {
-                "Start a cluster with zg up, or set ZG_CLUSTER to an existing one"
-            }
-            ClientError::NoMaster { dir, .. } if dir.join(crate::cluster::UP_FILE).exists() => {
-                "To start what has stopped: zg up"
-            }
-            ClientError::NoMaster { dir, .. } => {
-                let is_of_dev = dir.join("master1").exists();
-                let dir = dir.display();
-                &*if is_of_dev {
-                    format!(
-                        "Is the cluster running? Its logs may be in {dir}. Start it with zg dev --dir {dir}"
-                    )
-                } else {
-                    "Is the cluster running? See: zg doctor".into()
-                }
-            }
+            ClientError::Cluster { .. } => "Check --cluster and ZG_CLUSTER. See: zg cluster list",
+            ClientError::NoMaster { dir, .. } => &*match start_command(dir) {
+                Some(command) => format!("Is the cluster running? To start it: {command}"),
+                None => "Is the cluster running? See: zg doctor".to_owned(),
+            },
             ClientError::NoStorage { .. } => "See: zg node list",
             ClientError::Request(_)
             | ClientError::Field { .. }
@@ -257,11 +250,11 @@ fn of_rejection(code: &str) -> (u8, &'static str) {
         "customer_unknown" | "signer_unknown" => (3, "See: zg ledger account list"),
         "token_unknown" => (
             3,
-            "An operator makes ZIG with: zg ledger account issue NAME '100 ZIG'. Other tokens need create-token first",
+            "An operator can issue ZIG: zg ledger account issue NAME '100 ZIG'. For another token, first run: zg ledger account create-token SUPPLY",
         ),
         "not_offered" => (
             1,
-            "See: zg ledger market workers. The seller names the buyers with: zg node offer --to",
+            "See: zg ledger market workers. The seller names the buyers with: zg node offer --to ACCOUNT",
         ),
         "grant_unknown" => (3, "See: zg ledger account grants"),
         "protocol_unknown" => (3, "See: zg ledger protocol list"),
@@ -309,9 +302,6 @@ fn hint_of_refusal(code: ErrorCode) -> &'static str {
         ErrorCode::UnknownJob | ErrorCode::JobIsGraph => "See: zg job list --all",
         ErrorCode::FileUnknown => "See: zg file list",
         ErrorCode::UnknownNode | ErrorCode::Excluded | ErrorCode::Impossible => "See: zg node list",
-        ErrorCode::InvalidRequest | ErrorCode::TooLarge => {
-            "Add --help to the command to see its usage"
-        }
         ErrorCode::Busy | ErrorCode::NotReady | ErrorCode::NotLeader => {
             "Try again later. See: zg status"
         }

@@ -23,6 +23,13 @@ struct Replacement {
     new: JobDraft,
 }
 
+/// Returns the command that reruns a job that did not finish, and the jobs that depend on it.
+pub fn resubmit_command(job: &JobRecord) -> String {
+    // A canceled job may have no failed chunk to select.
+    let chunks = if job.counts.failed > 0 { ".failed" } else { "" };
+    format!("zg job resubmit {}{chunks} --with-dependents", job.number)
+}
+
 impl Connection {
     /// Builds a graph that reruns chunks of `job`. `with_dependents` adds the jobs of its owner that
     /// were aborted because of it. The new jobs have the same owner, and the same dependencies on
@@ -169,9 +176,9 @@ impl Connection {
             if parent.state.is_terminal() && parent.state != JobState::Finished && needs_all {
                 let number = parent.number;
                 let own = old.number;
+                let command = resubmit_command(&parent);
                 return Err(ClientError::Request(format!(
-                    "job {own} needs all results of job {number}, which did not finish. Run both again: zg job resubmit \
-                     {number}.failed --with-dependents"
+                    "job {own} needs all results of job {number}, which did not finish. Run both again: {command}"
                 )));
             }
         }

@@ -1,8 +1,9 @@
 //! Waiting for a job and requeueing it, as both `zg` and Slurm's commands do.
 
+use client::cluster::start_command;
 use client::report::Failure;
 use client::selected::select_chunks;
-use client::{ChunkSelector, ClientError, Connection};
+use client::{ChunkSelector, ClientError, Connection, array_text};
 use wire::ErrorCode;
 use wire::record::JobRecord;
 
@@ -22,10 +23,11 @@ pub fn wait_failure(error: ClientError, number: u64) -> Failure {
     let hint = match &error {
         ClientError::TimedOut { .. } => format!("See: zg job info {number}"),
         ClientError::NoMaster { dir, .. } => {
-            let dir = dir.display();
-            format!(
-                "The job continues when the cluster runs again (zg dev --dir {dir}). See: zg job info {number}"
-            )
+            let next = match start_command(dir) {
+                Some(command) => format!("To start it: {command}"),
+                None => "See: zg doctor".to_owned(),
+            };
+            format!("Job {number} continues when the cluster runs again. {next}")
         }
         _ => return error.into(),
     };
@@ -49,10 +51,12 @@ pub fn requeue(
     match connection.requeue(job.job, &chunks)? {
         0 => {
             let hint = if chunks.iter().all(|chunk| chunk.state.is_terminal()) {
-                format!(
-                    "To run ended chunks again as a new job: zg job resubmit {}",
-                    job.number
-                )
+                let selected = match (&selector.chunks, selector.state) {
+                    (Some(numbers), _) => format!("{}.{}", job.number, array_text(numbers)),
+                    (None, Some(state)) => format!("{}.{}", job.number, state.word()),
+                    (None, None) => job.number.to_string(),
+                };
+                format!("To run ended chunks again as a new job: zg job resubmit {selected}")
             } else {
                 format!("See: zg job explain {}", job.number)
             };

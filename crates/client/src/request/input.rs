@@ -403,7 +403,7 @@ impl<'a> FutureResults<'a> {
         if PathPattern::has_wildcard(self.path) {
             return wrong(
                 "a pattern can only select results that exist, but the job has not ended. Use all of them (job:JOB), or \
-                 wait for the job first: zg job wait",
+                 wait for the job first: zg job wait JOB",
             );
         }
         if matches!(self.target, Some("." | "./")) {

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use client::escape::quoted;
 use client::quantity::size_text;
 use client::report::Failure;
 use client::request::Text;
@@ -10,6 +11,7 @@ use client::{
     ClientError, HashIndex, InputSource, JobRequest, LISTING_LAYER_PATH, LocalTree, Staged, shape,
     stage_reader,
 };
+use wire::ErrorCode;
 use wire::job::{COPY_HINT, Project};
 
 use super::{DraftBuilder, has_folder};
@@ -22,6 +24,22 @@ pub(super) struct ReadTree {
     pub tree: LocalTree,
     /// Its name in the line that says what was sent; `None` = it has only names.
     title: Option<String>,
+}
+
+/// Explains how to use an image of a registry, if `--image` names a missing file that may be one.
+fn with_pull_hint(failure: Failure, word: &Text) -> Failure {
+    let name = word.to_string();
+    let is_path = name.starts_with(['/', '.']) || name.contains(".tar");
+    if !failure.has_code(ErrorCode::LocalFile) || is_path || word.as_path().exists() {
+        return failure;
+    }
+
+    let name = quoted(name);
+    failure.hint(format!(
+        "--image needs an archive, and does not pull from a registry\n  \
+         To create one: docker pull {name} && docker save {name} -o image.tar\n  \
+         To let the cluster pull the image: zg task add {name}, then: zg task run TASK"
+    ))
 }
 
 impl DraftBuilder<'_> {
@@ -80,7 +98,8 @@ impl DraftBuilder<'_> {
         if let Some(word) = &mut request.image {
             let wrong = || Failure::usage(format!("--image {word} is not an image archive"));
             let staged = self
-                .read(word)?
+                .read(word)
+                .map_err(|failure| with_pull_hint(failure, word))?
                 .ok_or_else(|| wrong().hint("Create one: docker save IMAGE -o FILE.tar"))?;
             *word = self.address(staged).to_string().into();
         }

@@ -249,7 +249,7 @@ fn announce(
         cluster::note_running(&cluster::notes_dir(), std::process::id(), &layout.dir)
     {
         eprint(&format!(
-            "warning: zg without --cluster will not find this cluster: {error}\n"
+            "warning: commands without --cluster will not find this cluster: {error}\n"
         ));
     }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use clap::Args;
+use client::cluster::up_command;
 use client::report::Failure;
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
@@ -37,7 +38,7 @@ impl DownCommand {
             );
         };
         if self.purge {
-            confirm(&record)?;
+            confirm(&dir, &record)?;
         }
         let lock = lock(&dir)?;
 
@@ -94,7 +95,7 @@ impl DownCommand {
     }
 }
 
-fn confirm(record: &UpRecord) -> Result<(), Failure> {
+fn confirm(dir: &Path, record: &UpRecord) -> Result<(), Failure> {
     eprint(&format!(
         "This deletes the cluster on {}, with all its jobs, results and files. Type yes to go on: ",
         record.names()
@@ -109,8 +110,12 @@ fn confirm(record: &UpRecord) -> Result<(), Failure> {
     if ["y", "yes"].contains(&&*reply.trim().to_lowercase()) {
         return Ok(());
     }
-    Err(Failure::usage("nothing was stopped or deleted")
-        .hint("To confirm in a script: echo yes | zg down --purge"))
+    Err(
+        Failure::usage("nothing was stopped or deleted").hint(format!(
+            "To confirm in a script: echo yes | {}",
+            up_command(dir, "down --purge")
+        )),
+    )
 }
 
 /// Stops the workers first, so that they can still return their chunks.

@@ -300,7 +300,8 @@ fn failure_of(connection: &mut Connection, job: &JobRecord) -> Result<Failure, F
     let name = printable(&job.name);
     let number = job.number;
     let hint = format!(
-        "See: zg job explain {number}. To try again: zg job resubmit {number}.failed --with-dependents"
+        "See: zg job explain {number}. To try again: {}",
+        client::resubmit_command(job)
     );
     Ok(Failure::new(ErrorCode::ChunksFailed, format!("{name} has failed: {why}")).hint(hint))
 }

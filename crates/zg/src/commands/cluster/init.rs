@@ -126,6 +126,6 @@ fn start_steps(node: &NodePlan) -> String {
     let NodePlan { name, role, .. } = node;
     let endpoint = node.endpoint(&node.bind);
     format!(
-        "copy {name}/ to the machine of {endpoint}, and run there: zg-{role} {name}/settings.toml\n"
+        "copy {name}/ to the machine of {endpoint}, and run there: zg {role} {name}/settings.toml\n"
     )
 }

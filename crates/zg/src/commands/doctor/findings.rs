@@ -73,7 +73,7 @@ pub fn of(survey: &Survey) -> Vec<Finding> {
         survey
             .leader
             .iter()
-            .flat_map(|(status, nodes)| of_leader(status, nodes)),
+            .flat_map(|(status, nodes)| of_leader(status, nodes, &start_hint(survey))),
     );
 
     // Each master knows only its own daily backups.
@@ -98,23 +98,39 @@ pub fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeRecord>) -> String {
     }
 }
 
-const SEE_LOG: &str = "on its machine, start it or read its log: journalctl -u 'ziggurat-*'";
+/// Suggests how to start a node that has stopped.
+fn start_hint(survey: &Survey) -> String {
+    match &survey.start_command {
+        Some(command) => format!("if the cluster or a machine has stopped: {command}"),
+        None => {
+            "start it on its machine. For the log of a service: journalctl -u 'ziggurat-*'".into()
+        }
+    }
+}
 
 fn has_answered(survey: &Survey, node: NodeId) -> bool {
     survey.answers().any(|answer| answer.health.node == node)
 }
 
 fn majority(survey: &Survey) -> Vec<Finding> {
+    let how = match &survey.start_command {
+        Some(command) => format!(": {command}"),
+        None => String::new(),
+    };
     if survey.newest().is_none() {
         let silent = survey.masters.iter().map(|(master, answer)| {
             let why = answer.as_ref().err().cloned().unwrap_or_default();
             dial_finding("a master", &master.endpoint, survey).unwrap_or_else(|| {
-                let next = "zg login with a new invitation, or on its machine: zg key recover";
+                let next = if why.contains("key") {
+                    "with a new invitation: zg login FILE. Or on its machine: zg key recover".into()
+                } else {
+                    start_hint(survey)
+                };
                 let what = format!("a master at {} does not answer: {why}", master.endpoint);
-                Finding::problem(what, if why.contains("key") { next } else { SEE_LOG })
+                Finding::problem(what, next)
             })
         });
-        let next = "start the masters. If their data is lost: zg restore BACKUP";
+        let next = format!("start the masters{how}. If their data is lost: zg restore BACKUP");
         return [Finding::problem("no master answers", next)]
             .into_iter()
             .chain(silent)
@@ -140,7 +156,7 @@ fn majority(survey: &Survey) -> Vec<Finding> {
         );
         all.push(Finding::problem(
             what,
-            "start the others. If they are lost for good, stop a survivor: zg restore DATA_DIR",
+            format!("start the others{how}. If their data is lost, stop a surviving master, then: zg restore DATA_DIR"),
         ));
     } else if !has_leader {
         let next =
@@ -156,13 +172,16 @@ fn majority(survey: &Survey) -> Vec<Finding> {
     };
     for dead in masters().filter(|node| !has_answered(survey, node.node) && is_lost(node)) {
         let replace = if has_leader {
-            format!(". If it is gone: zg node remove-master {}", dead.name)
+            format!(
+                ". If it will not come back: zg node remove-master {}",
+                dead.name
+            )
         } else {
             String::new()
         };
         all.push(Finding::problem(
             format!("master {} does not answer at {}", dead.name, dead.endpoint),
-            SEE_LOG.to_owned() + &replace,
+            start_hint(survey) + &replace,
         ));
     }
     for cut in masters().filter(|node| {
@@ -191,13 +210,14 @@ fn state_of(survey: &Survey, node: NodeId) -> Option<NodeState> {
 fn dial_finding(whose: &str, address: &str, survey: &Survey) -> Option<Finding> {
     let readdress =
         "if it runs, set address in its settings.toml, or open the port in the firewall";
+    let start = start_hint(survey);
     let why = survey.addresses.get(address)?;
     let next = match why {
         Dialed::Open => return None,
         Dialed::DnsSilent => "check the servers in /etc/resolv.conf: getent hosts NAME",
         Dialed::NameUnknown => "add the name to the DNS, or set address in its settings.toml",
         Dialed::Closed(_) if survey.newest().is_some() => readdress,
-        Dialed::Closed(_) => SEE_LOG,
+        Dialed::Closed(_) => &start,
     };
 
     Some(Finding::problem(
@@ -248,7 +268,7 @@ fn disks(survey: &Survey) -> Vec<Finding> {
         let next = match disk {
             DiskState::Ok => return None,
             DiskState::Full => {
-                "on its machine, make room: df -h. To delete data of the cluster: zg job remove, zg file rm"
+                "on its machine, free some disk space: df -h. To delete data of the cluster: zg job remove JOB, or: zg file remove FILE"
             }
             DiskState::Stalled => "on its machine, look for errors of the disk: dmesg",
         };
@@ -340,7 +360,7 @@ fn versions(survey: &Survey) -> Vec<Finding> {
     others.into_iter().map(finding).collect()
 }
 
-fn of_leader(status: &StatusRecord, nodes: &[NodeRecord]) -> Vec<Finding> {
+fn of_leader(status: &StatusRecord, nodes: &[NodeRecord], start_hint: &str) -> Vec<Finding> {
     let mut all = Vec::new();
     for role in [Role::LoadBalancer, Role::Storage, Role::Worker] {
         let of_role = || nodes.iter().filter(move |node| node.role == role);
@@ -348,7 +368,7 @@ fn of_leader(status: &StatusRecord, nodes: &[NodeRecord]) -> Vec<Finding> {
         if !lost.is_empty() {
             all.push(Finding::problem(
                 format!("{role} {lost}: lost"),
-                format!("{SEE_LOG}. If it is gone: zg node remove NAME"),
+                format!("{start_hint}. If it will not come back: zg node remove NAME"),
             ));
         }
         if of_role().next().is_none() {
@@ -442,7 +462,7 @@ fn upkeep(upkeep: &Upkeep, backed_up_at: Option<WallTime>, now: WallTime) -> Vec
     if upkeep.operator_keys == 1 {
         all.push(Finding::advice(
             "there is only one operator's key",
-            "zg key add, and zg login on another machine",
+            "zg key add, then on another machine: zg login FILE",
         ));
     }
     if upkeep.is_deletion_paused {

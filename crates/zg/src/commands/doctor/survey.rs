@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 
+use client::cluster::start_command;
 use client::{Cluster, Connection};
 use node::Clock;
 use node::dial::{Dialed, dial, host_and_port};
@@ -28,6 +29,8 @@ pub struct Survey {
     /// What the leader knows, if there is one.
     pub leader: Option<(StatusRecord, Vec<NodeRecord>)>,
     pub now: WallTime,
+    /// The command that starts the cluster, if `zg up` or `zg dev` has made it.
+    pub start_command: Option<String>,
 }
 
 /// Calls `work` for all items at the same time.
@@ -55,6 +58,7 @@ impl Survey {
             addresses: BTreeMap::new(),
             leader: None,
             now: Clock::new().wall(),
+            start_command: start_command(&cluster.dir),
         };
 
         let listed = survey.listed().to_vec();

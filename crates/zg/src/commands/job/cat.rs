@@ -27,7 +27,7 @@ impl CatCommand {
         if selection.results.pattern.is_none() {
             let message = "no file specified; use JOB/PATH or JOB.CHUNK/PATH";
             return Err(Failure::usage(message).hint(format!(
-                "See: zg job ls {}. To print standard output: zg job logs",
+                "See: zg job ls {0}. To print standard output: zg job logs {0}",
                 job.number
             )));
         }

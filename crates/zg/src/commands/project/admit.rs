@@ -64,8 +64,11 @@ impl OfferedWorker {
             ));
         }
         if connection.fund_of(*name)?.is_none() {
-            return Err(Failure::usage(format!("project {name} has no fund"))
-                .hint("Give it one: zg project fund"));
+            return Err(
+                Failure::usage(format!("project {name} has no fund")).hint(format!(
+                    "Give it one: zg project fund {name} AMOUNT --pay RATE"
+                )),
+            );
         }
 
         let is_named = |row: &&Value| names_offer(node, owner, row);

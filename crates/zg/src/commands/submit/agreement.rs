@@ -42,7 +42,7 @@ impl AgreementOption {
         if found["state"] == "SETTLED" {
             let message = format!("agreement {address} has ended");
             return Err(Failure::of_ledger("state_invalid", message)
-                .hint("To buy time again: zg ledger market buy"));
+                .hint("To buy time again: zg ledger market buy LENGTH VALUE"));
         }
 
         let name = parse_name(&plain(&found["client"]))?;
@@ -81,7 +81,8 @@ impl OpenAgreement {
         if graph.jobs.iter().any(|job| job.spec.redundancy.is_some()) {
             let failure =
                 Failure::usage("a job with --agreement has the redundancy of its agreement");
-            return Err(failure.hint("To buy copies: zg ledger market buy --redundancy N"));
+            return Err(failure
+                .hint("To buy redundant runs: zg ledger market buy LENGTH VALUE --redundancy N"));
         }
 
         let submitted = connection.submit_graph(graph)?;

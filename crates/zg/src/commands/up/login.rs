@@ -1,5 +1,6 @@
 //! Founds or finds the cluster, starts its servers, and logs this computer in.
 
+use client::cluster::up_command;
 use client::report::Failure;
 use client::{ClientError, Cluster, Connection, account};
 use launch::ready::{READY_TIMEOUT, can_run};
@@ -17,9 +18,12 @@ use crate::commands::ledger::contracts::signing_account::register_person;
 /// Timeout of a query to masters that may not run yet.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-const PURGE_HINT: &str = "To begin anew without its data: zg down --purge";
-
 impl Run<'_> {
+    fn purge_hint(&self) -> String {
+        let command = up_command(&self.dir, "down --purge");
+        format!("To delete its data and start again: {command}")
+    }
+
     /// Returns a connection to a cluster that has a leader.
     pub(super) fn log_in(&mut self) -> Result<Connection, Failure> {
         let is_logged_in = self.dir.join("cluster.toml").exists();
@@ -118,14 +122,14 @@ impl Run<'_> {
         };
         if let Some(founder) = self.record.founder.as_ref().filter(|name| !is_usable(name)) {
             let message = format!("{founder} may have the cluster, so no other machine founds one");
-            return Err(Failure::new(ErrorCode::NoLeader, message).hint(PURGE_HINT));
+            return Err(Failure::new(ErrorCode::NoLeader, message).hint(self.purge_hint()));
         }
 
         for host in self.hosts.iter().filter(|host| host.is_usable()) {
             if let Some(dir) = host.own.other_servers.values().next() {
                 let message = format!("{} has a server already, in {}", host.name(), dir.display());
                 return Err(Failure::new(ErrorCode::Exists, message).hint(
-                    "If zg up has made it, name its machine too. Otherwise add machines to it with zg invite",
+                    "If zg up has made it, name its machine too. Otherwise add machines to it: zg invite worker",
                 ));
             }
 
@@ -178,7 +182,7 @@ impl Run<'_> {
                 "these machines have a cluster, but not its first server, which can log you in";
             return Err(Failure::new(ErrorCode::NotAllowed, message)
                 .hint(
-                "Name it too. If it is gone, run zg key add where you are logged in, and zg login here",
+                "Name it too. If it is gone, run zg key add where you are logged in, and zg login FILE here",
             ));
         };
 
@@ -267,7 +271,8 @@ impl Run<'_> {
         let message =
             "the cluster has no leader: a majority of its servers must run, with their data";
         Failure::new(ErrorCode::NoLeader, message).hint(format!(
-            "If they are lost, see: zg restore --help. {PURGE_HINT}"
+            "If they are lost, see: zg restore --help. {}",
+            self.purge_hint()
         ))
     }
 

@@ -15,6 +15,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use client::cluster::{UP_NAME, up_command};
 use client::escape::{printable, quoted};
 use client::known_clusters::DEV;
 use client::quantity::{cpus_text, size_text};
@@ -29,9 +30,6 @@ use super::cluster::known::{known_clusters, warn_of_variable};
 use super::doctor::WorkerFindings;
 use host::{Host, Program, RunAs};
 use record::{ListedMachine, UpRecord};
-
-/// The name of the cluster in `zg cluster list`.
-const NAME: &str = "up";
 
 /// Start a lasting cluster on this machine or on others, and use it
 ///
@@ -72,7 +70,7 @@ impl UpCommand {
         let lock = lock(&dir)?;
 
         // An interrupted run may leave files on machines, so they are listed first.
-        let machines = self.machines(&record)?;
+        let machines = self.machines(&dir, &record)?;
         for new in machines.iter().filter(|it| it.is_untried) {
             record.put_machine(ListedMachine {
                 has_root_worker: false,
@@ -99,7 +97,7 @@ impl UpCommand {
     }
 
     /// The machines of the record, and then the new ones.
-    fn machines(&self, record: &UpRecord) -> Result<Vec<ListedMachine>, Failure> {
+    fn machines(&self, dir: &Path, record: &UpRecord) -> Result<Vec<ListedMachine>, Failure> {
         let mut machines = record.machines.clone();
         let mut named: Vec<ListedMachine> =
             self.hosts.iter().map(|it| ListedMachine::at(it)).collect();
@@ -109,7 +107,7 @@ impl UpCommand {
 
         for new in &named {
             match machines.iter().find(|listed| listed.name == new.name) {
-                Some(listed) => check_same_login(listed, new)?,
+                Some(listed) => check_same_login(dir, listed, new)?,
                 None => machines.push(new.clone()),
             }
         }
@@ -122,11 +120,16 @@ impl UpCommand {
 }
 
 /// Another user on a machine would not find what `zg up` has made there.
-fn check_same_login(listed: &ListedMachine, new: &ListedMachine) -> Result<(), Failure> {
+fn check_same_login(
+    dir: &Path,
+    listed: &ListedMachine,
+    new: &ListedMachine,
+) -> Result<(), Failure> {
     match (&listed.destination, &new.destination) {
         (Some(old), Some(given)) if old != given => {
             let message = format!("{given} is in the cluster as {old}");
-            Err(Failure::usage(message).hint(format!("Use that name: zg up {old}")))
+            let command = up_command(dir, &format!("up {old}"));
+            Err(Failure::usage(message).hint(format!("Use that name: {command}")))
         }
         _ => Ok(()),
     }
@@ -138,8 +141,9 @@ fn load_or_begin(dir: &Path) -> Result<UpRecord, Failure> {
         Some(record) if record.is_purged => {
             let message = format!("the last cluster is not deleted yet on {}", record.names());
             Err(Failure::new(ErrorCode::Exists, message).hint(format!(
-                "Run zg down --purge. If they are gone for good: rm -r {}",
-                dir.display()
+                "Run: {}. If those machines will not come back: rm -r {}",
+                up_command(dir, "down --purge"),
+                quoted(dir)
             )))
         }
         Some(record) => Ok(record),
@@ -226,7 +230,7 @@ impl Run<'_> {
     ) -> Result<(Vec<NodeRecord>, WorkerFindings), Failure> {
         let mut connection = self.log_in()?;
         if context.cluster.is_none() {
-            let chosen = known_clusters()?.choose(NAME);
+            let chosen = known_clusters()?.choose(UP_NAME);
             chosen.map_err(|error| Failure::unwritable(&self.dir, &error))?;
             warn_of_variable(context);
         }
@@ -304,9 +308,12 @@ impl Run<'_> {
             eprint(&findings.text());
         }
         if self.hosts.iter().any(|host| host.is_updated) {
-            self.output.note(
-                "zg: this zg has replaced another one. To run it everywhere: zg down, zg up, zg cluster upgrade",
-            );
+            self.output.note(&format!(
+                "zg: a new build of zg was installed. To run it everywhere: {}; {}; {}",
+                up_command(&self.dir, "down"),
+                up_command(&self.dir, "up"),
+                up_command(&self.dir, "cluster upgrade")
+            ));
         }
         Ok(u8::from(has_failed))
     }
@@ -355,7 +362,7 @@ pub fn failure_line(name: &str, why: &str) -> String {
 /// The directory in which this computer keeps the cluster of `zg up`. It is never one of the
 /// user's, because a purge deletes it.
 pub fn cluster_dir(context: &Context) -> Result<PathBuf, Failure> {
-    let given = context.cluster.as_deref().unwrap_or(Path::new(NAME));
+    let given = context.cluster.as_deref().unwrap_or(Path::new(UP_NAME));
     let name = given
         .to_str()
         .filter(|name| given.file_name() == Some(given.as_os_str()) && *name != DEV);

@@ -1,6 +1,7 @@
 //! Completes the servers: replaces processes that have lost their data, and grows one server to
 //! three.
 
+use client::cluster::up_command;
 use client::machine::{Machine, ServerNodes};
 use client::report::Failure;
 use client::{ClientError, Connection};
@@ -49,9 +50,10 @@ impl Run<'_> {
             self.join_server(connection, position);
         }
         if master_count(connection)? == SERVERS - 1 {
-            eprint(
-                "warning: the cluster has two servers, and stops if either fails. Add a machine with zg up HOST\n",
-            );
+            eprint(&format!(
+                "warning: the cluster has two servers, and stops if either fails. Add a machine with {}\n",
+                up_command(&self.dir, "up HOST")
+            ));
         }
 
         self.warn_of_shared_disks();
@@ -158,7 +160,7 @@ fn join_server(connection: &mut Connection, host: &mut Host) -> Result<(), Failu
         Failure::from(error)
             .at("its server has lost its data, and cannot be replaced")
             .hint(format!(
-                "If the data does not come back: zg node forget --force {0}, then zg up {0}",
+                "If the data does not come back: zg node remove --force {}, then repeat this command",
                 host.name()
             ))
     })?;

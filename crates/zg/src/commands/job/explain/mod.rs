@@ -7,7 +7,7 @@ use clap::Args;
 use client::escape::printable;
 use client::reason::{Failures, WaitReason};
 use client::report::Failure;
-use client::{Connection, JobSelector, shape};
+use client::{Connection, JobSelector, resubmit_command, shape};
 use serde_json::Value;
 use terminal::context::{CommandResult, Context};
 use wire::Cause;
@@ -81,12 +81,38 @@ fn explain(connection: &mut Connection, job: &JobRecord) -> Result<(Value, Strin
     text += &failures_text(connection, job, &failures);
     text.extend(difference.map(|difference| difference + "\n"));
     if job.state.is_terminal() && job.counts.failed > 0 {
-        let command = format!("zg job resubmit {}.failed --with-dependents", job.number);
-        text +=
-            &format!("to rerun the failed chunks and the jobs that depend on them: {command}\n");
-        text += "to rerun them after you have changed a file: the same command with --resume\n";
+        text += &rerun_text(job, &failures);
     }
     Ok((value, text))
+}
+
+/// Suggests how to rerun the failed chunks. `zg job resubmit` keeps the job's limits, so it cannot
+/// help a chunk that has exceeded one.
+fn rerun_text(job: &JobRecord, failures: &Failures) -> String {
+    let limits = [
+        (Cause::Oom.word(), "memory", "--mem"),
+        (Cause::Timeout.word(), "time", "--time-limit"),
+    ];
+    let causes: Vec<&str> = failures.groups.iter().map(|group| &*group.cause).collect();
+    let is_limit = |cause: &&str| limits.iter().any(|(limit, ..)| limit == cause);
+
+    let mut text = String::new();
+    for (cause, resource, option) in limits {
+        if causes.contains(&cause) {
+            text += &format!("for more {resource}: submit the job again with a larger {option}\n");
+        }
+    }
+    if !causes.iter().all(is_limit) {
+        let command = resubmit_command(job);
+        text +=
+            &format!("to rerun the failed chunks and the jobs that depend on them: {command}\n");
+    }
+
+    let can_resume = job.graph.is_none() && job.copies.is_empty();
+    if can_resume && job.counts.finished > 0 {
+        text += "to keep the finished chunks after a change: add --resume to zg run or zg submit\n";
+    }
+    text
 }
 
 fn failures_text(connection: &mut Connection, job: &JobRecord, failures: &Failures) -> String {
@@ -139,4 +165,59 @@ fn failures_text(connection: &mut Connection, job: &JobRecord, failures: &Failur
         );
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use client::reason::FailureGroup;
+    use wire::JobId;
+    use wire::record::ChunkCounts;
+
+    use super::*;
+
+    /// The advice for job 7, of which one chunk has finished and one has failed with `cause`.
+    fn advice(cause: &str, graph: Option<u64>) -> String {
+        let counts = ChunkCounts {
+            finished: 1,
+            failed: 1,
+            ..ChunkCounts::default()
+        };
+        let job = JobRecord {
+            graph,
+            ..JobRecord::new(JobId::NIL, 7, counts)
+        };
+        let group = FailureGroup {
+            cause: cause.into(),
+            count: 1,
+            message: String::new(),
+            shared: Vec::new(),
+            example: (1, String::new()),
+            only_worker: None,
+        };
+        rerun_text(
+            &job,
+            &Failures {
+                groups: vec![group],
+                sample: None,
+            },
+        )
+    }
+
+    #[test]
+    fn after_oom_the_advice_is_more_memory_instead_of_resubmit() {
+        assert_eq!(
+            advice("oom", None),
+            "for more memory: submit the job again with a larger --mem\n\
+             to keep the finished chunks after a change: add --resume to zg run or zg submit\n"
+        );
+    }
+
+    #[test]
+    fn a_job_of_a_graph_can_be_resubmitted_but_not_resumed() {
+        assert_eq!(
+            advice("exit 1", Some(6)),
+            "to rerun the failed chunks and the jobs that depend on them: \
+             zg job resubmit 7.failed --with-dependents\n"
+        );
+    }
 }
