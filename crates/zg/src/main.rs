@@ -3,6 +3,8 @@
 
 mod commands;
 mod help;
+#[cfg(test)]
+mod hints;
 mod role;
 mod ui;
 
