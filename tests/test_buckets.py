@@ -199,8 +199,8 @@ def test_a_job_that_waits_for_room_says_so(ann, store):
     ann.ok("zg job remove $(zg -q list --all | paste -sd,)")
     script = "head -c 8M /dev/urandom > random"
     number = ann.ok(f"zg -q submit --array 1-{ROOM_MIB // 3} --shell '{script}'").strip()
-    until("it waits", lambda: "wait for room" in ann.ok(f"zg explain {number}"))
-    ann.fails("zg doctor >&2", f"keep most: job {number} of ann")
+    until("it waits", lambda: "until it has disk space" in ann.ok(f"zg explain {number}"))
+    ann.fails("zg doctor >&2", f"the largest jobs are: job {number} of ann")
 
     ann.ok(f"zg cancel {number}; zg wait {number}; zg job remove {number}")
     probe = "head -c 20M /dev/urandom > ../probe; zg file put ../probe"

@@ -111,7 +111,7 @@ def test_a_worker_sets_its_worth_and_what_its_gpus_keep(cluster):
         until_running(bob, job, count)
 
         explained = bob.ok(f"zg explain {job}")
-        assert "keeps it for its free GPUs" in explained
+        assert "reserves them for its idle GPUs" in explained
         assert "has 0.0 % of the recent use" in explained
         bob.ok(f"zg cancel {job}")
 

@@ -183,7 +183,9 @@ def test_a_purge_deletes_all_that_is_ours_and_nothing_else(start_site):
     ann.ok("echo 'Host *' >> ~/.ssh/config; echo 'RemoteCommand bash' >> ~/.ssh/config")
     for command in ["up", "down --purge"]:
         for directory in [".", "..", "~/thesis"]:
-            ann.fails(f"echo yes | zg {command} --cluster {directory}", "no name for this cluster")
+            ann.fails(
+                f"echo yes | zg {command} --cluster {directory}", "cannot be used as a cluster name"
+            )
 
     # The run is killed as soon as it has made something.
     up = ann.start("up", "zg up h1 h2 nowhere")
@@ -197,7 +199,7 @@ def test_a_purge_deletes_all_that_is_ours_and_nothing_else(start_site):
     ann.ok("zg up h1 h2")
     site.cut_power(site.hosts["h2"])
     ann.fails(PURGE, "repeat this command")
-    ann.fails("zg up h1", "not deleted yet on h2")
+    ann.fails("zg up h1", "has not been deleted yet on h2")
     site.restore_power(site.hosts["h2"])
     ann.ok(PURGE)
     assert site.traces() == before

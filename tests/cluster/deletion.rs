@@ -103,7 +103,7 @@ fn a_damaged_copy_is_found_and_replaced() {
     let file = put(&dev, "precious", "1h");
     dev.wait_until("there are two copies", || copies(&dev, &file).len() == 2);
     let all = dev.zg(&["file", "fsck"]).expect_success().text();
-    assert!(all.contains("all copies are intact"), "{all}");
+    assert!(all.contains("all replicas are intact"), "{all}");
     // Corrupt a copy without changing its modification time.
     let damaged = &copies(&dev, &file)[1];
     let (mut bytes, metadata) = (
@@ -119,7 +119,7 @@ fn a_damaged_copy_is_found_and_replaced() {
     fs::set_permissions(damaged, metadata.permissions()).expect("it is ours");
 
     let found = dev.zg(&["file", "fsck", &file]).expect_success().text();
-    assert!(found.contains("1 of 2 copies are intact"), "{found}");
+    assert!(found.contains("1 of 2 replicas are intact"), "{found}");
     let content = "precious".repeat(1_000);
     dev.wait_until("the copy is replaced", || {
         fs::read(damaged).is_ok_and(|bytes| bytes == content.as_bytes())

@@ -100,7 +100,7 @@ mod soak {
         let dev = Dev::start_with(1, &["--masters", "3", "--no-gateway"]);
         let said = dev.zg(&["doctor"]).expect_success().text();
         assert!(
-            ["no backup", "only one operator's key", "no problems"]
+            ["no backup", "only one operator key", "no problems"]
                 .iter()
                 .all(|it| said.contains(it)),
             "{said}"

@@ -199,7 +199,7 @@ mod soak {
         let allocator = start_allocator(&dev, &["--program", "/nowhere/zg"]);
         as_ann(&dev, "submit --name stuck --cpus 3 -- true").expect_success();
         dev.wait_until("it has failed twice", || {
-            allocator_log(&dev).contains("without a worker; pausing for 10 s")
+            allocator_log(&dev).contains("before its worker registered; pausing for 10 s")
         });
         assert!(
             allocator_log(&dev).contains("/nowhere/zg: "),
@@ -230,6 +230,7 @@ mod soak {
         let mut command = dev.command(&[
             "alloc", "slurm", "--cpus", "1", "--mem", "1G", "--time", "1h",
         ]);
-        run(command.env("PATH", links.trim())).expect_error(2, &["sbatch in PATH is a link to zg"]);
+        run(command.env("PATH", links.trim()))
+            .expect_error(2, &["sbatch in PATH is a symlink to zg"]);
     }
 }

@@ -230,7 +230,7 @@ fn the_majority_of_three_copies_decides_and_the_differing_copy_is_kept() {
     assert_eq!(verdicts(&agreement), ["fail", "pass", "pass"]);
     let explained = shell(&dev, "by alice explain last").text();
     assert!(
-        explained.contains("the copy on bob/bob-pc was wrong")
+        explained.contains("the redundant run on bob/bob-pc was wrong")
             && explained.contains("in standard output"),
         "{explained}"
     );

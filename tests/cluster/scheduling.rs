@@ -216,7 +216,7 @@ fn an_account_is_held_to_its_limits() {
         "ann",
         &words("--priority 9 --array 1-4 -- sleep 1000"),
     );
-    until_explained(&dev, &job, "the limit 'cpus' of ann is 1");
+    until_explained(&dev, &job, "the quota 'cpus' of ann is 1");
     until_running(&dev, &job, 1);
     ann("submit -- true").expect_error(1, &["the limit 'jobs' of ann is 1"]);
     let own: Value = serde_json::from_slice(&ann("--json whoami").stdout).expect("JSON");
@@ -445,14 +445,22 @@ mod soak {
 
         let wide = dev.submit(&words("--array 1-3 --cpus 2 -- sleep 1000"));
         let later = dev.submit(&words("-- sleep 1000"));
-        let text = until_explained(&dev, &wide, "worker kept for it while it is ahead: worker");
+        let text = until_explained(
+            &dev,
+            &wide,
+            "worker reserved for it while it is first in the queue: worker",
+        );
         assert!(
-            ["lack free CPUs", "place in line: first", "room: in 10 min"]
-                .iter()
-                .all(|part| text.contains(part)),
+            [
+                "lack free CPUs",
+                "queue position: first",
+                "expected start: in 10 min"
+            ]
+            .iter()
+            .all(|part| text.contains(part)),
             "{text}"
         );
-        until_explained(&dev, &later, "is kept for an earlier job");
+        until_explained(&dev, &later, "is reserved for an earlier job");
         assert_eq!(
             [&wide, &later].map(|job| dev.job(job)["state"].clone()),
             ["waiting", "waiting"]

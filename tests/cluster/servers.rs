@@ -19,7 +19,7 @@ fn three_servers_survive_the_first_and_removed_nodes_stay_down() {
     me.zg("invite server --uses 2").expect_success();
     me.zg("invite worker").expect_success();
     me.zg("join server.invitation --label a=b")
-        .expect_error(2, &["--label is for workers"]);
+        .expect_error(2, &["--label applies only to workers"]);
     me.zg("worker --join server.invitation --dir x")
         .expect_error(1, &["for a server", "zg join"]);
     let mut second = me.start("b", "join server.invitation --dir b --name b");

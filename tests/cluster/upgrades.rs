@@ -136,7 +136,7 @@ fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
         .arg("trap 'echo $ZG_ATTEMPT; exit' USR1; while :; do sleep 0.1; done"))
     .expect_success();
     me.zg("cluster upgrade")
-        .expect_error(1, &["no other one is ready"]);
+        .expect_error(1, &["no other build is ready"]);
 
     let mut install = |position: usize, build: &str| {
         let name = ["a", "b", "c"][position];

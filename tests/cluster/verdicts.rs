@@ -53,7 +53,7 @@ fn a_declared_link_to_a_directory_that_is_not_kept_fails_its_chunk() {
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let script = "mkdir r; echo r > r/f; ln -s r res; ln -s /tmp scratch; mkfifo pipe";
     dev.zg(&["run", "--output", "res", "--", "sh", "-c", script])
-        .expect_error(1, &["'res' is a link to 'r'"]);
+        .expect_error(1, &["'res' is a symlink to 'r'"]);
     dev.zg(&["run", "--output", "[pr]*", "--", "sh", "-c", script])
         .expect_success();
     dev.zg(&["run", "--", "sh", "-c", script]).expect_success();

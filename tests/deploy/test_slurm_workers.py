@@ -143,7 +143,7 @@ def allocations(user):
     stop(allocator)
 
     logs = user.log("alloc")
-    assert repeated > 0 and "without a worker" not in logs, logs
+    assert repeated > 0 and "before its worker registered" not in logs, logs
     assert [key["role"] for key in user.json("key list", "keys")].count("worker") == 0
     ends = user.ok(
         "scontrol --oneliner show jobs | grep -c 'JobState=COMPLETED.*RunTime=00:00:5[0-9]'"

@@ -182,7 +182,7 @@ def test_everyday_events_run_only_new_work(ann):
         (6, "echo '#' >> count", "6 ran because count changed"),
         (6, "echo 1 > lines", "6 ran because lines is new"),
         (6, "export COLOR=red", "$COLOR changed"),
-        (6, "cp -a . ../copy; cd ../copy", "the path of the folder changed"),
+        (6, "cp -a . ../copy; cd ../copy", "the path of the project directory changed"),
     ]:
         runs.expect(count, f"{event}; {COUNT_LINE}")
         runs.explains(reason)
@@ -509,7 +509,7 @@ def test_resuming_refuses_moved_rows_if_a_compressed_program_reads_the_number(an
     ann.ok(PACK)
     ann.ok("zg run --param x=b -- ./app.pyz")
 
-    ann.fails("zg run --resume --param x=a,b -- ./app.pyz", "other numbers now")
+    ann.fails("zg run --resume --param x=a,b -- ./app.pyz", "different numbers now")
 
 
 @pytest.mark.slow

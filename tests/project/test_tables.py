@@ -264,7 +264,7 @@ def test_a_resumed_job_keeps_no_result_that_depends_on_the_size_of_the_array(ann
 @pytest.mark.parametrize("options", ["-I @ -- echo {a} @", "--chunk-env 'S=%{CHUNK}' -- true"])
 def test_a_resumed_job_refuses_moved_rows_if_an_option_uses_their_numbers(ann, options):
     ann.ok(f"zg run --param a=y {options}")
-    ann.fails(f"zg run --resume --param a=x,y {options}", "other numbers")
+    ann.fails(f"zg run --resume --param a=x,y {options}", "different numbers")
 
 
 @pytest.mark.ci
@@ -274,8 +274,8 @@ def test_a_get_names_what_an_earlier_array_has_left(ann, directory):
     line = f"zg run --get {directory} --array"
     assert "warning" not in ann.succeeds(f"{line} 1-2 -- touch r").error
 
-    ann.notes(f"{line} 1-2,10 -- touch r", "no results of job", ": 1/r, 2/r\n")
-    ann.notes(f"{line} 1-2 -- true", "no results of job", "01/r")
+    ann.notes(f"{line} 1-2,10 -- touch r", "not results of job", ": 1/r, 2/r\n")
+    ann.notes(f"{line} 1-2 -- true", "not results of job", "01/r")
 
 
 def test_a_resumed_job_finds_its_rows_by_their_values(ann):
@@ -289,20 +289,20 @@ def test_a_resumed_job_finds_its_rows_by_their_values(ann):
     ann.fails(f"zg run --resume --param other=1 {script}", "its columns are [k, s]")
 
     ann.ok("zg run --param s=2-3 --shell 'echo $ZG_CHUNK'")
-    ann.fails("zg run --resume --param s=1-3 --shell 'echo $ZG_CHUNK'", "other numbers")
+    ann.fails("zg run --resume --param s=1-3 --shell 'echo $ZG_CHUNK'", "different numbers")
 
 
 @pytest.mark.ci
 def test_a_resumed_job_keeps_no_result_that_belongs_to_another_row(ann):
     ann.write({"seed.sh": "echo $ZG_CHUNK"})
     ann.ok("zg run --param s=b,c -- sh seed.sh")
-    ann.fails("zg run --resume --param s=a,b,c -- sh seed.sh", "other numbers")
+    ann.fails("zg run --resume --param s=a,b,c -- sh seed.sh", "different numbers")
     ann.ok("zg run -k --resume --param s=b,c,a -- sh seed.sh; rm seed.sh", "1\n2\n3\n")
 
     first = "zg run --name first --shell 'echo {s} > o' --param"
     second = "zg run -k --input 'job:first.%{CHUNK}/o' --shell 'cat o'"
     ann.ok(f"{first} s=b,c; {second} --array 1-2", "b\nc\n")
-    ann.fails(f"{first} s=a,b,c; {second} --resume --array 1-3", "another row")
+    ann.fails(f"{first} s=a,b,c; {second} --resume --array 1-3", "a different row")
 
     line = f"{first} s=b,c,a; {second} --resume --array 1-3"
     assert ann.notes(line, "before the input from job") == "b\nc\na\n"
@@ -326,7 +326,7 @@ def test_results_are_named_by_their_row(ann):
         ann.write({f"data/{name}": name})
         ann.ok(line)
     assert files("out") == [f"data/{name}/copy" for name in "abc"]
-    ann.notes(f"rm data/b; {line}", "no results of job", "data/b/copy")
+    ann.notes(f"rm data/b; {line}", "not results of job", "data/b/copy")
     ann.fails(line.replace("out", "."), "data/a, which is a file", "--merge")
 
     ann.ok(line.replace("out", "'by/{file.name}'"))

@@ -70,7 +70,7 @@ pub enum ClientError {
     #[error("interrupted")]
     Interrupted,
     /// An answer violates the protocol.
-    #[error("invalid answer from the cluster: {0}")]
+    #[error("invalid response from the cluster: {0}")]
     Protocol(String),
 }
 
@@ -149,7 +149,7 @@ impl ClientError {
     pub(crate) fn local_form(field: &str, what: impl std::fmt::Display, instead: &str) -> Self {
         Self::field(
             field,
-            format!("{what} is known only to zg on your own machine; {instead}"),
+            format!("{what} can only be resolved by zg on your own machine; {instead}"),
         )
     }
 

@@ -291,7 +291,7 @@ impl Connection {
             [node] => return Ok(node.clone()),
             [] if nodes.iter().any(|node| node.name == word) => (
                 ErrorCode::NodeUnknown,
-                format!("no node '{word}': the worker of another account is OWNER/{word}"),
+                format!("no node '{word}': name another account's worker as OWNER/{word}"),
             ),
             [] => (ErrorCode::NodeUnknown, format!("no node '{word}'")),
             _ => (

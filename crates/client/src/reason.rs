@@ -48,10 +48,10 @@ impl WaitReason {
             let weight = wire::resources::thousandths_text(queue.weight);
             lines.push(match (queue.accounts_ahead, queue.jobs_ahead) {
                 (0, 0) => {
-                    "place in line: first for now; accounts move up when their chunks end".into()
+                    "queue position: first for now; accounts move up when their chunks end".into()
                 }
                 (accounts, jobs) => format!(
-                    "place in line: behind {accounts} other accounts and {jobs} of your jobs"
+                    "queue position: behind {accounts} other accounts and {jobs} of your jobs"
                 ),
             });
             lines.push(format!(
@@ -60,11 +60,13 @@ impl WaitReason {
         }
 
         if let Some(name) = &queue.kept_worker {
-            lines.push(format!("worker kept for it while it is ahead: {name}"));
+            lines.push(format!(
+                "worker reserved for it while it is first in the queue: {name}"
+            ));
         }
         if let Some(time) = queue.room_in_ms.map(age_text) {
             lines.push(format!(
-                "room: in {time} by the present time limits, unless a new job goes first"
+                "expected start: in {time}, based on current time limits, unless a new job goes first"
             ));
         }
 
@@ -80,8 +82,7 @@ impl WaitReason {
                 ""
             };
             lines.push(format!(
-                "the account's last {failures} chunks on worker {name} have failed, so it gets one \
-                 at a time{suspect}"
+                "the account's last {failures} chunks on worker {name} have failed, so the worker gets only one of them at a time{suspect}"
             ));
         }
         for name in &queue.unreadable_on {
@@ -254,8 +255,7 @@ impl Connection {
         let count = self.ask_primary(job.job)?.map_or(0, |it| it.backfilled);
         Ok((count > 0).then(|| {
             format!(
-                "{count} of the running chunks of job {} cannot be extended, because they use room \
-                 that was kept for another job. At their old time limit, they are requeued",
+                "{count} of the running chunks of job {} cannot be extended, because they use resources that are reserved for another job. At their old time limit, they are requeued",
                 job.number
             )
         }))
@@ -294,8 +294,7 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
         abort_reason(job)
     } else if job.state == JobState::Stopping {
         let text = format!(
-            "its programs are not yet known to be gone. They have their --grace to end, and those of \
-             a silent worker are given up after a wait. See: zg chunk list {}",
+            "its programs have not all exited yet. They may take up to --grace; programs on an unresponsive worker are abandoned after a timeout. See: zg chunk list {}",
             job.number
         );
         Some(WaitReason::new("stopping", text))
@@ -347,7 +346,7 @@ fn room_reason(job: &JobRecord) -> Option<WaitReason> {
     let has_begun = job.started_at.is_some() || job.counts.running > 0;
     let may_wait = job.stored.is_some() && has_begun && !job.state.is_terminal();
 
-    let text = "a storage node is full, so results wait for room on their workers. For the largest jobs: zg doctor";
+    let text = "a storage node is full, so results wait on their workers until it has disk space. For the largest jobs: zg doctor";
     may_wait.then(|| WaitReason::new("storage_full", text))
 }
 
@@ -365,7 +364,7 @@ fn start_reason(job: &JobRecord) -> Option<WaitReason> {
     if !job.copies.is_empty() && job.over_budget.is_none() {
         let copies: Vec<String> = job.copies.iter().map(u64::to_string).collect();
         let text = format!(
-            "its copies run instead, and their outputs are compared: jobs {}. See: zg job explain {}",
+            "its redundant runs execute instead, and their outputs are compared: jobs {}. See: zg job explain {}",
             copies.join(", "),
             copies[0]
         );
@@ -531,10 +530,9 @@ fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle) -> WaitReason {
         Obstacle::NoWorker { why } => {
             WaitReason::new("resources", format!("{why}. See: zg node list"))
         }
-        Obstacle::RunningMax => WaitReason::new(
-            "cap",
-            "as many chunks are running as the job's limit allows",
-        ),
+        Obstacle::RunningMax => {
+            WaitReason::new("cap", "the job has reached its limit of running chunks")
+        }
         Obstacle::Limit {
             kind,
             held,
@@ -544,7 +542,7 @@ fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle) -> WaitReason {
         } => {
             let owner = job.owner;
             let mut text = format!(
-                "the limit '{kind}' of {owner} is {}, and its chunks hold {}; one more counts as {}",
+                "the quota '{kind}' of {owner} is {}, and its chunks hold {}; one more counts as {}",
                 kind.text(*limit),
                 kind.text(*held),
                 kind.text(*each),
@@ -574,7 +572,8 @@ fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle) -> WaitReason {
             worker,
             time_limit_ms,
         } => {
-            let mut text = format!("{worker} has room, but is kept for an earlier job");
+            let mut text =
+                format!("{worker} has free resources, but is reserved for an earlier job");
             if let Some(limit_ms @ 1_000..) = *time_limit_ms {
                 text += &format!("; a --time-limit of up to {}s fits now", limit_ms / 1_000);
             }
@@ -582,11 +581,13 @@ fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle) -> WaitReason {
         }
         Obstacle::KeptForGpus { worker } => WaitReason::new(
             "reserved",
-            format!("{worker} has room, but keeps it for its free GPUs; --preemptible may use it"),
+            format!(
+                "{worker} has free resources, but reserves them for its idle GPUs; --preemptible may use them"
+            ),
         ),
         Obstacle::Paused => WaitReason::new(
             "paused",
-            "the account's chunks keep failing on the workers with room",
+            "the account's chunks keep failing on the workers that have free resources",
         ),
     }
 }

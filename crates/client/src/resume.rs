@@ -22,7 +22,7 @@ pub enum NotResumable {
     NotEnded { number: u64 },
     #[error("it belongs to another account")]
     OtherOwner,
-    #[error("results that are compared cannot be taken over")]
+    #[error("a job with --redundancy cannot reuse earlier results")]
     Redundant,
     #[error("it has chunks {}, not {}", array_text(.earlier), array_text(.new))]
     OtherChunks { earlier: ArraySpec, new: ArraySpec },

@@ -394,12 +394,12 @@ pub fn gaps(node: &NodeRecord) -> Vec<(Ability, &'static str)> {
         (
             !node.offer.limits_cpus,
             Ability::ControlGroups,
-            "CPUs: a program that changes its affinity can use all (no control groups)",
+            "CPUs: a program that changes its affinity can use all (no cgroups)",
         ),
         (
             !node.offer.limits_memory,
             Ability::ControlGroups,
-            "memory: --mem limits each process, and chunks without it can use all (no control groups)",
+            "memory: --mem limits each process, and chunks without it can use all (no cgroups)",
         ),
         (
             has_no_sandbox && node.offer.gpus > 0,

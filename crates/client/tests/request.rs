@@ -226,7 +226,7 @@ fn local_forms_are_refused_by_name() {
             .unwrap_err()
             .to_string();
         assert!(
-            error.starts_with(name) && error.contains("known only to zg"),
+            error.starts_with(name) && error.contains("can only be resolved by zg"),
             "{error}"
         );
     }

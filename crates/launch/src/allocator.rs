@@ -95,7 +95,7 @@ impl Allocator {
         let name = &self.plan.name;
         let limit = self.plan.time_left_ms / 1_000;
         self.report(&format!(
-            "ready: allocations are named {name}-…, and fit time limits below {limit} s"
+            "ready: allocations are named {name}-…, and accept jobs with time limits below {limit} s"
         ));
         let interval = interval.clamp(CONFIRM_INTERVAL, PLAN_LIFETIME / 3);
         let mut last_error = None;
@@ -301,7 +301,7 @@ impl Allocator {
             format!(", and {pending} are still listed as pending")
         };
         self.report(&format!(
-            "stopped; {running} allocations run on until their workers are idle{queued}"
+            "stopped; {running} allocations keep running until their workers are idle{queued}"
         ));
         Ok(())
     }
@@ -322,7 +322,7 @@ impl Allocator {
         let id = &allocation.id;
         let pause = self.pause_text();
         self.report(&format!(
-            "allocation {id} has ended without a worker; pausing for {pause}. {log}"
+            "allocation {id} ended before its worker registered; pausing for {pause}. {log}"
         ));
     }
 

@@ -408,7 +408,7 @@ fn check_masters(dir: &Path, places: &[Place]) -> Result<(), Failure> {
         .is_none_or(|last| usize::from(*last) != count)
     {
         let message = format!(
-            "the cluster in {dir} is not one that this version of zg dev has made, or lacks a master"
+            "the cluster in {dir} was not created by this version of zg dev, or has no master"
         );
         return Err(Failure::new(ErrorCode::ClusterInvalid, message).hint("Choose a new directory"));
     }

@@ -119,7 +119,7 @@ impl ServerDir {
         }
 
         let message = format!(
-            "{} has part of a server of another cluster",
+            "{} contains part of another cluster's server",
             quoted(&self.0)
         );
         Err(Failure::usage(message).hint("Use that cluster's invitation, or another --dir"))

@@ -52,7 +52,7 @@ ProtectSystem=strict";
 
 /// A worker needs its privileges to build sandboxes, and its programs would inherit any restriction.
 const WORKER_OPTIONS: &str = "\
-# Workers create control groups below this one.
+# Workers create cgroups below this one.
 Delegate=yes";
 
 const TMP_DIRECTORIES: [&str; 2] = ["/tmp", "/var/tmp"];
@@ -125,7 +125,7 @@ impl SystemdUnit {
             && let Err(why) = enable_lingering()
         {
             eprint(&format!(
-                "warning: the unit stops when you log out, because lingering is refused: {why}\n  \
+                "warning: the unit stops when you log out, because lingering could not be enabled: {why}\n  \
                      Ask an administrator to run: loginctl enable-linger {}\n",
                 rustix::process::geteuid().as_raw()
             ));

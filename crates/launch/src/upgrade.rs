@@ -67,7 +67,7 @@ impl NextBuild {
             "zg cluster upgrade".into()
         } else {
             format!(
-                "install it on {}, and restart there",
+                "install it on {}, and restart them",
                 self.lacking.join(", ")
             )
         }
@@ -109,7 +109,7 @@ pub fn switch(connection: &mut Connection, build: &BuildName) -> Result<(), Fail
         }
     }
     let message =
-        format!("the masters have agreed to switch to build {build}, but none leads with it");
+        format!("the masters have agreed to switch to build {build}, but no leader runs it yet");
     Err(Failure::new(ErrorCode::TimedOut, message)
         .exit(1)
         .hint("See their logs, and: zg doctor"))

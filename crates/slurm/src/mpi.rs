@@ -139,7 +139,9 @@ impl Launcher {
             program.display()
         ));
         let found = first.filter(|_| linked.is_none()).map(Some);
-        found.ok_or(missing.hint("Put that of its MPI on PATH, or use --mpi=none"))
+        found.ok_or(
+            missing.hint("Put the mpirun of the program's MPI library on PATH, or use --mpi=none"),
+        )
     }
 
     fn named(name: &str) -> Option<Self> {

@@ -142,7 +142,7 @@ pub const OPTIONS: &[SlurmOption] = &[
     option("deadline", ' ', Value, Refused("use --time")),
     option("gid", ' ', Value, Refused("submit as that user")),
     option("gpus-per-socket", ' ', Value, Refused("use --gpus")),
-    option("immediate", 'I', Maybe, Refused("a job waits until it can run")),
+    option("immediate", 'I', Maybe, Refused("jobs always wait until they can run")),
     option("jobid", ' ', Value, Refused("to run a command in a job, use zg job shell")),
     option("multi-prog", ' ', Nothing, Refused("choose the program by $SLURM_PROCID")),
     option("nodefile", 'F', Value, Refused("use --nodelist")),
@@ -248,7 +248,7 @@ pub fn note_hints(program: &str, matches: &ArgMatches) {
     let names: Vec<String> = hints.map(|option| format!("--{}", option.long)).collect();
     if !names.is_empty() && !matches.get_flag("quiet") {
         eprint(&format!(
-            "{program}: note: without effect here: {}\n",
+            "{program}: note: these options have no effect here: {}\n",
             names.join(" ")
         ));
     }

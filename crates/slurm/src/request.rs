@@ -197,7 +197,7 @@ fn resources(matches: &ArgMatches, tasks: u32, gpus: u64) -> Result<(u32, Option
     let per_gpu = count(matches, "cpus-per-gpu")?;
     if per_gpu.is_some() && per_task.is_some() {
         return Err(Failure::usage(
-            "--cpus-per-gpu and --cpus-per-task exclude each other",
+            "--cpus-per-gpu and --cpus-per-task are mutually exclusive",
         ));
     }
 
@@ -223,7 +223,7 @@ fn resources(matches: &ArgMatches, tasks: u32, gpus: u64) -> Result<(u32, Option
     }
     if amounts.len() > 1 {
         return Err(Failure::usage(
-            "--mem, --mem-per-cpu and --mem-per-gpu exclude each other",
+            "--mem, --mem-per-cpu and --mem-per-gpu are mutually exclusive",
         ));
     }
 

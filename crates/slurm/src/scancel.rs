@@ -184,7 +184,7 @@ fn send_signal(
     match ids.iter().find(|id| !reached.contains(&id.job)) {
         Some(id) => Err(Failure::new(
             ErrorCode::NotRunning,
-            format!("job {} is not running, and got no signal", id.job),
+            format!("job {} is not running, so no signal was sent", id.job),
         )),
         None => Ok(0),
     }

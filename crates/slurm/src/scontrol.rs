@@ -326,7 +326,7 @@ fn check_requeue(connection: &mut Connection, number: u64) -> Result<(), Failure
     if !job.state.is_terminal() && connection.definition(&job)?.spec.retry.crash_limit == 0 {
         return Err(
             Failure::usage(format!("job {number} has --no-requeue")).hint(format!(
-                "To run it anew: scancel {number}; zg job resubmit {number}"
+                "To run it again as a new job: scancel {number}; zg job resubmit {number}"
             )),
         );
     }

@@ -63,7 +63,7 @@ pub fn run(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
     if let Some(option) = OF_JOB.into_iter().find(|option| is_given(matches, option)) {
         return Err(
             Failure::usage(format!("--{option} is not supported inside a job"))
-                .hint("Give it to sbatch"),
+                .hint("Pass it to sbatch instead"),
         );
     }
 

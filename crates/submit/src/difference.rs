@@ -75,7 +75,7 @@ pub fn changed_input(
                 &SentFiles::of_tree(&tree, shown),
             )
             .map(printable),
-            None if path.is_empty() => Some("the folder".into()),
+            None if path.is_empty() => Some("the project directory".into()),
             None if path == STDIN_PATH => Some("standard input".into()),
             None => Some(printable(shown.strip_prefix(b".zg/").unwrap_or(shown))),
         };

@@ -291,7 +291,7 @@ impl<'a> DraftBuilder<'a> {
         let is_merged = std::mem::take(&mut request.merge);
         let to = match request.get.take() {
             Some(to) => to,
-            None if is_merged => return Err(Failure::usage("merge needs get")),
+            None if is_merged => return Err(Failure::usage("`merge` needs `get`")),
             None => return Ok(()),
         };
 

@@ -175,7 +175,8 @@ fn refuse_links(option: &str, job: &JobRecord, found: &[ResultEntry]) -> Result<
         if result.is_match && result.entry.kind == EntryKind::Symlink {
             let link = printable(&result.path);
             let target = printable(&result.entry.target);
-            let message = format!("{option}: '{link}' is a link to '{target}', which was not kept");
+            let message =
+                format!("{option}: '{link}' is a symlink to '{target}', which was not kept");
             return Err(Failure::usage(message).hint(format!("See: zg job ls {}", job.number)));
         }
     }
@@ -266,7 +267,7 @@ fn place_here(
                         let name = printable(&name);
                         let target = printable(&link.entry.target);
                         notes.warn(&format!(
-                            "zg: {option}: '{name}' is left out: it is a link to '{target}'"
+                            "zg: {option}: '{name}' is left out: it is a symlink to '{target}'"
                         ));
                         continue;
                     }

@@ -98,11 +98,11 @@ pub fn resumption(
     let place = mentioned.get(&Access::ChunkNumber).map(String::as_str);
     let place = place.or(has_placeholder(draft).then_some("an option"));
     if let Some(place) = place.filter(|_| have_moved) {
-        let why = format!("its rows have other numbers now, and {place} may use those");
+        let why = format!("its rows have different numbers now, and {place} may use the numbers");
         return Err(refused(why).hint(cure));
     }
     if let Some(chunk) = with_other_parent(connection, &definition, draft, &numbers)? {
-        let why = format!("chunk {chunk} would get the results of another row than before");
+        let why = format!("chunk {chunk} would get the results of a different row than before");
         return Err(refused(why).hint("Add new rows only at the end, or use --cache"));
     }
 
@@ -188,7 +188,7 @@ fn warn_of_unsearched(
         return;
     };
     notes.warn(&format!(
-        "warning: the kept results had another ${variable}. If a program from {unsearched} uses that, \
+        "warning: the kept results had a different ${variable}. If a program from {unsearched} uses that, \
          run all chunks again"
     ));
 }
@@ -372,7 +372,7 @@ fn newest(connection: &mut Connection, draft: &JobDraft) -> Result<JobRecord, Fa
     let Some(other) = other else {
         let failure = Failure::new(
             ErrorCode::NotFound,
-            "you have no job from this folder to resume",
+            "you have no job from this directory to resume",
         );
         return Err(
             failure.hint("Run the command without --resume, or name a job with --resume=JOB")

@@ -134,7 +134,7 @@ pub fn warn_of_unsent(command: &[OsString], notes: &dyn Notes) {
         if let (Ok(_), Some((number, prefix))) = (read, found) {
             let path = path.display();
             notes.warn(&format!(
-                "warning: {path}:{number}: {prefix} lines are ignored; #ZG lines count if the script is run as ./SCRIPT"
+                "warning: {path}:{number}: {prefix} lines are ignored; #ZG lines are read if the script is run as ./SCRIPT"
             ));
         }
     }

@@ -208,7 +208,7 @@ impl Transfers {
         let malformed = || {
             Failure::new(
                 ErrorCode::Protocol,
-                format!("cannot {what}: the answer is malformed"),
+                format!("cannot {what}: the response is malformed"),
             )
         };
 

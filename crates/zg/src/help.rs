@@ -81,7 +81,7 @@ pub fn misplaced_command(zg: Command, error: &clap::Error) -> Option<Failure> {
     let hint = match word.as_str() {
         "version" => "Use: zg --version".to_owned(),
         "result" | "results" => {
-            "For the results of a job: zg job ls JOB. For those of tasks: zg task result list"
+            "For the results of a job: zg job ls JOB. For the results of tasks: zg task result list"
                 .to_owned()
         }
         "jobs" => "Use: zg list".to_owned(),

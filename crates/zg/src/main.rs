@@ -111,7 +111,7 @@ fn parse() -> Result<Cli, clap::Error> {
     let matches = command.try_get_matches_from_mut(std::env::args_os())?;
     if let Some(role) = matches.subcommand_name().and_then(wire::Role::from_word) {
         let message = format!(
-            "`{role}` must be the first argument of zg; it takes none of the global options"
+            "`{role}` must be the first argument of zg; it does not accept the global options"
         );
         return Err(command.error(clap::error::ErrorKind::ArgumentConflict, message));
     }

@@ -184,7 +184,7 @@ fn a_revoked_key_takes_its_tokens_and_invitations_with_it() {
         .expect_success()
         .text();
     assert!(
-        listed.contains("these joined through it") && listed.contains("--joined"),
+        listed.contains("these keys joined through it") && listed.contains("--joined"),
         "{listed}"
     );
     assert_eq!(

@@ -126,7 +126,7 @@ impl GraphRequest {
             {
                 return Err(ClientError::field(
                     "idempotency_key",
-                    "only the whole graph can have one",
+                    "it can only be set for the whole graph",
                 )
                 .at(&place));
             }

@@ -476,7 +476,7 @@ fn all_rows(table: &JobTable) -> ArraySpec {
 /// Refuses the options that `zg` would have replaced.
 fn refuse_local(software: &[Text], env_all: bool, has_get: bool) -> Result<(), ClientError> {
     if has_get {
-        let what = "a place for results".to_owned();
+        let what = "a destination for results".to_owned();
         return Err(ClientError::local_form(
             "get",
             what,
@@ -487,14 +487,14 @@ fn refuse_local(software: &[Text], env_all: bool, has_get: bool) -> Result<(), C
         return Err(ClientError::local_form(
             "software",
             format!("'{path}'"),
-            "store it, and name it in places",
+            "store it, and list it in `places`",
         ));
     }
     if env_all {
         return Err(ClientError::local_form(
             "env_all",
             "the environment".to_owned(),
-            "list the variables in env",
+            "list the environment variables in `env`",
         ));
     }
     Ok(())

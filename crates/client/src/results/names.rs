@@ -74,7 +74,9 @@ impl ResultDirectoryNames {
     pub fn check(&self, is_merged: bool) -> Result<(), ClientError> {
         let refused = |why: String| Err(ClientError::Request(why));
         if is_merged && self.has_template() {
-            return refused("--merge needs one directory, but that of --get has a column".into());
+            return refused(
+                "--merge needs one directory, but the path of --get contains a column".into(),
+            );
         }
         if is_merged || !self.has_template() && self.naming != ResultNaming::File {
             return Ok(());

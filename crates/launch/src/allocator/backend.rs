@@ -75,7 +75,7 @@ impl Templates {
                 && version()
                     .is_ok_and(|it| String::from_utf8_lossy(&it.stdout).contains("Ziggurat"))
             {
-                let message = format!("the {name} in PATH is a link to zg, not Slurm's");
+                let message = format!("the {name} in PATH is a symlink to zg, not Slurm's");
                 return Err(
                     Failure::usage(message).hint("Remove the directory of `zg slurm` from PATH")
                 );

@@ -143,7 +143,7 @@ impl DraftBuilder<'_> {
             let Some(wanted) = FutureResults::parse(&word) else {
                 let message = format!("--software {word} is not the result of a job");
                 return Err(Failure::usage(message).hint(format!(
-                    "Chunks see your files: put its bin into PATH, and add --input {word} if it is outside your home"
+                    "Chunks see your workspace: add its bin directory to PATH, and add --input {word} if it is outside your home"
                 )));
             };
             let inner = inner_path(Path::new(wanted.path)).filter(|_| wanted.target.is_none());

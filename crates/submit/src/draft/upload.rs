@@ -51,7 +51,7 @@ impl DraftBuilder<'_> {
     ) -> Result<(), Failure> {
         let has_own = request.places.is_some() && plan.project != Project::default();
         if has_own || has_folder(request) && plan.trees.iter().any(|it| it.path.is_empty()) {
-            let message = "this definition has its folder already, so local files cannot be added";
+            let message = "this job definition already has a project directory, so local files cannot be added";
             return Err(Failure::usage(message)
                 .hint("Store them with zg file put, and add them as --input UUID:PATH"));
         }

@@ -86,7 +86,7 @@ impl ChunkFiles {
         }: &RowUrl,
     ) -> Result<(), Failure> {
         if column.is_none() && url.starts_with("http") && url.contains('#') {
-            let message = format!("the server would not get the end of {url}");
+            let message = format!("the part of {url} after # would not be sent to the server");
             return Err(Failure::usage(message).hint("Write # as %23"));
         }
 
@@ -109,8 +109,8 @@ impl ChunkFiles {
         let source = here.absolute(path);
         let inner = here.in_folder(&source, &here.path);
         if inner == Some(Path::new("")) {
-            return Err(refused(path, "is empty, or this whole folder")
-                .hint("To send the folder to all chunks: --input ."));
+            return Err(refused(path, "is empty, or the whole project directory")
+                .hint("To send the directory to all chunks: --input ."));
         }
         if !self.sources.contains(&source) {
             path.metadata()
@@ -186,7 +186,7 @@ pub(crate) fn chunk_directories(
         let parent = path.parent().filter(|parent| can_be_covered(parent));
         let own = || Some(path.as_path()).filter(|it| it.is_dir() && can_be_covered(it));
         let Some(directory) = parent.or_else(own) else {
-            let why = "is in a directory that every worker has its own version of";
+            let why = "is in a system directory, which each worker provides itself";
             return Err(refused(path, why).hint(
                 "Give it a name in the working directory, as in --input '{file}:{file.name}'",
             ));

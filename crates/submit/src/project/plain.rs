@@ -93,12 +93,11 @@ fn program_input(
     };
     let Some(inner) = files.here.in_folder(path, &files.here.path) else {
         let message = format!(
-            "the program {} is outside this folder, and the job has no view",
+            "the program {} is outside the project directory, and the job has no workspace",
             path.display()
         );
-        return Err(
-            Failure::usage(message).hint("Copy it into this folder, or run zg in its directory")
-        );
+        return Err(Failure::usage(message)
+            .hint("Copy it into the project directory, or run zg in its directory"));
     };
 
     let is_provided = inputs
@@ -232,9 +231,9 @@ pub(crate) fn refusal(name: &str, entry: &LocalEntry) -> Failure {
     let path = entry.path.display();
     if entry.verdict.is_ours || entry.is_own_secret() {
         return Failure::usage(format!(
-            "{name} is never sent: {path} has secret keys of a cluster"
+            "{name} is never sent: {path} contains a cluster's secret keys"
         ))
-        .hint("To send a file that lies beside them, copy it to another directory");
+        .hint("To send another file from there, copy it to another directory");
     }
 
     let why = match entry.verdict.rule {

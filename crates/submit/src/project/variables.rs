@@ -104,7 +104,10 @@ pub fn settle_variables(
         };
         let matching: Vec<_> = env::vars_os().filter(|(name, _)| is_meant(name)).collect();
         if matching.is_empty() {
-            let message = format!("--env '{}*': no such variable is set", Text(prefix));
+            let message = format!(
+                "--env '{}*': no such environment variable is set",
+                Text(prefix)
+            );
             return Err(Failure::usage(message).hint("Set one, or use --env NAME=VALUE"));
         }
         for (name, value) in matching {
@@ -118,8 +121,11 @@ pub fn settle_variables(
 fn fill(variable: &mut Variable) -> Result<(), Failure> {
     if variable.value.is_none() && !variable.name.0.is_empty() {
         let value = env::var_os(variable.name.as_os_str()).ok_or_else(|| {
-            Failure::usage(format!("--env {}: the variable is not set", variable.name))
-                .hint("Set it, or use --env NAME=VALUE")
+            Failure::usage(format!(
+                "--env {}: the environment variable is not set",
+                variable.name
+            ))
+            .hint("Set it, or use --env NAME=VALUE")
         })?;
         variable.value = Some(value.into());
     }

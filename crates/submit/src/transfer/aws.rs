@@ -88,12 +88,12 @@ impl AwsProfile {
         }
 
         if settings.key_id.is_some() != settings.secret_key.is_some() {
-            return Err(Failure::usage("only one of the two keys of AWS is set")
+            return Err(Failure::usage("only one of the two AWS keys is set")
                 .hint("Set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither"));
         }
         if settings.has_control_character() {
             return Err(Failure::usage(
-                "a setting of AWS contains a control character",
+                "an AWS setting contains a control character",
             ));
         }
         Ok(settings)

@@ -23,7 +23,7 @@ impl ResultUrl {
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         if prefix.ends_with(b"://") {
             return Err(Failure::usage(format!(
-                "--get {url}: its bucket cannot have a column"
+                "--get {url}: the bucket name cannot contain a column"
             )));
         }
 

@@ -49,7 +49,7 @@ fn load<T: DeserializeOwned>(name: &str) -> Option<T> {
 
 fn save(name: &str, record: &impl Serialize) -> Result<(), Failure> {
     let missing = || {
-        Failure::usage("zg has no directory for its records of this job")
+        Failure::usage("zg has no cache directory for this job's records")
             .hint("Set XDG_CACHE_HOME to a directory that you can write")
     };
     let file = client::cache_directory().ok_or_else(missing)?.join(name);

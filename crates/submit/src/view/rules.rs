@@ -104,11 +104,15 @@ impl UserRules {
         let no_home = || Failure::usage("rules are kept in your home, but HOME is not set");
         let file = self.file.as_ref().ok_or_else(no_home)?;
 
-        let mut text = b"# What leaves this computer. See: zg allow --help\n".to_vec();
+        let mut text =
+            b"# Upload policy: which files may leave this computer. See: zg allow --help\n"
+                .to_vec();
         for (path, rule) in &self.paths {
             let path = path.as_os_str().as_bytes();
             if path.contains(&b'\n') {
-                return Err(Failure::usage("the path of a rule cannot have a newline"));
+                return Err(Failure::usage(
+                    "the path of a rule cannot contain a newline",
+                ));
             }
             text.extend([rule.word().as_bytes(), b" ", path, b"\n"].concat());
         }

@@ -106,9 +106,9 @@ impl AllocCommand {
     fn check(&self, templates: &Templates) -> Result<(), Failure> {
         if templates.submit.contains("$image") != self.image.is_some() {
             let (verb, hint) = if self.image.is_some() {
-                ("does not use", "Leave it out")
+                ("does not use", "Remove --image")
             } else {
-                ("needs", "Name an image that has zg")
+                ("needs", "Name an image that contains zg")
             };
             return Err(
                 Failure::usage(format!("the back end {} {verb} --image", self.backend)).hint(hint),

@@ -94,7 +94,7 @@ impl BackupCommand {
         let size = size_text(size);
         let jobs = jobs.map_or("all".into(), |count| count.to_string());
         let text = format!(
-            "wrote {file} ({size}): {jobs} jobs, {files}. It has the keys of the cluster: keep it secret\n"
+            "wrote {file} ({size}): {jobs} jobs, {files}. It contains the cluster's keys: keep it secret\n"
         );
         context.output.value("backup", value, || text);
 
@@ -121,7 +121,7 @@ pub fn read(from: impl Read, path: &Path) -> Result<(Backup, State, SnapshotHead
 fn state_of(backup: &Backup, path: &Path) -> Result<(State, SnapshotHeader), Failure> {
     decode_snapshot(&backup.snapshot).map_err(|error| {
         let hint = SnapshotHeader::decode(&backup.snapshot)
-            .map(|header| format!("Use the zg of build {}", header.writer));
+            .map(|header| format!("Use zg from build {}", header.writer));
         let error = io::Error::other(format!("its state is unreadable: {error}"));
         Failure::unreadable(path, &error).hint(hint.unwrap_or_default())
     })

@@ -262,7 +262,7 @@ fn announce(
         ));
     }
 
-    print("for the web page, run: zg ui");
+    print("for the dashboard, run: zg ui");
 
     for user in users {
         let dir = add_user(connection, layout, *user)?;
@@ -361,8 +361,9 @@ fn runs_own_build(connection: &mut Connection) -> Result<bool, Failure> {
         .any(is_ready)
     {
         eprint(&format!("switching the cluster to build {own}\n"));
-        upgrade::switch(connection, own)
-            .map_err(|failure| failure.hint("Use the zg that ran it before, or a new --dir"))?;
+        upgrade::switch(connection, own).map_err(|failure| {
+            failure.hint("Use the zg that last ran this cluster, or a new --dir")
+        })?;
     }
     Ok(status.build.as_ref() == Some(own))
 }
@@ -393,7 +394,7 @@ fn loss(layout: &Layout, is_temporary: bool) -> Option<String> {
         (0, 0) => return None,
         _ if !is_temporary => {
             return Some(format!(
-                "stopping interrupts {}; to go on later: zg dev --dir {}",
+                "stopping interrupts {}; to continue later: zg dev --dir {}",
                 count(&live),
                 quoted(&layout.dir)
             ));

@@ -32,7 +32,7 @@ impl DownCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let dir = cluster_dir(context)?;
         let Some(record) = UpRecord::load(&dir)? else {
-            let message = "zg up has not made a cluster from this computer";
+            let message = "no cluster was created with zg up on this computer";
             return Err(
                 Failure::new(ErrorCode::ClusterUnknown, message).hint("See: zg cluster list")
             );
@@ -97,7 +97,7 @@ impl DownCommand {
 
 fn confirm(dir: &Path, record: &UpRecord) -> Result<(), Failure> {
     eprint(&format!(
-        "This deletes the cluster on {}, with all its jobs, results and files. Type yes to go on: ",
+        "This deletes the cluster on {}, with all its jobs, results and files. Type yes to continue: ",
         record.names()
     ));
 
@@ -126,7 +126,7 @@ fn stop(hosts: &mut [Host]) -> Result<(), Failure> {
     host::each(hosts, |host| {
         host.prepare_root(&program)?;
         if host.is_foreign() {
-            return Err("it belongs to another cluster now, and is left as it is".into());
+            return Err("it belongs to another cluster now, and was not changed".into());
         }
         if host.of_root.is_some() {
             host.order(RunAs::Root, Step::Stop(Part::Worker))?;

@@ -133,7 +133,7 @@ fn next_steps(role: &str, path: &Path) -> String {
         quoted(path)
     );
     if role == "server" {
-        text += "\nServers do not share your key. Keep a second one on another machine: zg key add";
+        text += "\nServers do not share your key. Keep a second key on another machine: zg key add";
     }
     text
 }

@@ -88,13 +88,14 @@ fn build_text(status: &StatusRecord, nodes: &[NodeRecord]) -> String {
 fn files_text(status: &StatusRecord) -> String {
     let mut files = status.files.to_string();
     if status.files_short > 0 {
-        files += &format!(", {} of them with missing copies", status.files_short);
+        files += &format!(", {} of them with missing replicas", status.files_short);
     }
     if status.files_lost > 0 {
         files += &format!(", {} of them lost. See: zg file fsck", status.files_lost);
     }
     if status.is_deletion_paused {
-        files += "; none is deleted since the restore. See: zg cluster resume-deletion --help";
+        files +=
+            "; deletion has been paused since the restore. See: zg cluster resume-deletion --help";
     }
     files
 }

@@ -61,9 +61,9 @@ impl UsageCommand {
             let table = if rows.is_empty() {
                 match of {
                     Some(name) => {
-                        format!("no usage of {name} in {days} days that you may see. See: zg usage")
+                        format!("no usage of {name} in the last {days} days is visible to you. See: zg usage")
                     }
-                    None => format!("nothing has run in {days} days"),
+                    None => format!("nothing has run in the last {days} days"),
                 }
             } else {
                 usage_table(output, self.by, &rows)
@@ -86,7 +86,7 @@ fn parse_days(text: &str) -> Result<u32, String> {
     let days = u32::try_from(time_us / DAY_US)
         .ok()
         .filter(|days| *days > 0 && time_us.is_multiple_of(DAY_US));
-    days.ok_or_else(|| "usage is kept by days: give a number of them, such as 1d or 30d".into())
+    days.ok_or_else(|| "usage is recorded per day: give whole days, such as 1d or 30d".into())
 }
 
 fn usage_table(output: &Output, by: UsageGroup, rows: &[UsageRecord]) -> String {
@@ -170,6 +170,6 @@ fn money_line(statement: &Value) -> Option<String> {
     let spent = amounts(statement, "spent_total");
     let earned = amounts(statement, "earned_total");
     let line =
-        format!("In all, you have spent {spent} and earned {earned}. See: zg ledger statement");
+        format!("In total, you have spent {spent} and earned {earned}. See: zg ledger statement");
     (!items(statement, "spent_total").is_empty()).then_some(line)
 }

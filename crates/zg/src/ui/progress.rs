@@ -114,7 +114,7 @@ pub fn chunk_name(table: &LoadedTable, number: u64) -> String {
 }
 
 /// What the cause `worker_ended` means.
-pub const WORKER_ENDED: &str = "three workers reached their end while it ran, so it needs a longer-lived worker; with --time-limit, it starts only on one";
+pub const WORKER_ENDED: &str = "it was interrupted three times because its worker's lifetime ended; set --time-limit, so that it starts only on a worker with enough time left";
 
 /// How a chunk has failed, as the end of a sentence.
 pub fn failure_text(chunk: &ChunkRecord) -> String {

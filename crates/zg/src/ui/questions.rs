@@ -49,7 +49,7 @@ pub fn start_answering(cluster: &Cluster, output: &Output) {
         && let Err(error) = spawn_agent(cluster)
     {
         output.note(&format!(
-            "zg: cannot start the process that sends the files which chunks ask for: {error}"
+            "zg: cannot start the process that uploads requested files: {error}"
         ));
     }
 }

@@ -100,9 +100,11 @@ pub fn line(connection: &mut Connection, worker: NodeId) -> String {
         .and_then(|it| it.abilities.lack_of(Ability::Sandbox));
 
     let next = match (record.filter(|node| !node.has_left), lack) {
-        (None, _) => "It has left the cluster; its log names the cure".to_owned(),
+        (None, _) => "It has left the cluster; its log explains the fix".to_owned(),
         (Some(_), Some(lack)) => format!("On its machine: {}", lack.cure),
-        (Some(node), None) if node.sandbox != SandboxLevel::None => "It has one now".to_owned(),
+        (Some(node), None) if node.sandbox != SandboxLevel::None => {
+            "It has a sandbox now".to_owned()
+        }
         (Some(_), None) => format!("See: zg node info {name}"),
     };
     format!(

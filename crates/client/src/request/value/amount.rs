@@ -110,7 +110,7 @@ impl MemoryLimit {
     pub fn new(bytes: u64) -> Result<Self, String> {
         if bytes < Self::MIN {
             return Err(format!(
-                "{bytes} bytes are too few: no program can start with less than 4 MiB"
+                "{bytes} bytes is too little memory: no program can start with less than 4 MiB"
             ));
         }
         Ok(Self(bytes))

@@ -75,7 +75,7 @@ impl Variable {
             if name.0.is_empty() {
                 return Err(ClientError::field(
                     field,
-                    "a variable has no name; use NAME=VALUE",
+                    "an environment variable has no name; use NAME=VALUE",
                 ));
             }
             let local = || {

@@ -238,7 +238,7 @@ impl ViewPlanner<'_> {
         let is_warned = self.has_roots() && !self.request.no_sandbox;
         if let Some(path) = foreign.first().filter(|_| is_warned) {
             self.plan.notes.push(format!(
-                "{} is outside your project and your home, so chunks get the worker's own; to send \
+                "{} is outside your project and your home, so chunks see the worker's version; to send \
                  yours, add --input {}",
                 path.display(),
                 quoted(path)
@@ -327,7 +327,7 @@ impl ViewPlanner<'_> {
 
     /// `others` are the hints of other commands, which only fill the rest of the budget.
     pub(super) fn store_hints(&mut self, hints: &Hints, others: &Hints) {
-        let title = Some("what earlier jobs have asked for".to_owned());
+        let title = Some("files requested by earlier jobs".to_owned());
         let layer = self.add_layer(HINTS_LAYER_PATH, self.folder, title);
         self.settle();
 

@@ -88,7 +88,7 @@ impl MoveCommand {
 fn parse_master_key(text: &str) -> Result<ClientKey, String> {
     client::key::parse(text)
         .map(ClientKey)
-        .ok_or_else(|| "expected the 64 digits that zg restore has printed".into())
+        .ok_or_else(|| "expected the 64-digit key that zg restore printed".into())
 }
 
 /// Parses the address of a master, as `zg restore` prints it.

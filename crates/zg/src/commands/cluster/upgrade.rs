@@ -30,9 +30,9 @@ impl UpgradeCommand {
                 troubles(nodes.iter().filter(|node| node.role == Role::Master)).next()
             {
                 return Err(Failure::new(ErrorCode::RoleFailed, trouble)
-                    .hint("Make room on its machine, and restart it"));
+                    .hint("Free some disk space on its machine, and restart it"));
             }
-            let message = format!("the masters run build {from}, and no other one is ready");
+            let message = format!("the masters run build {from}, and no other build is ready");
             return Err(Failure::new(ErrorCode::NotFound, message)
                 .exit(1)
                 .hint("Install zg on each master, and restart it"));

@@ -159,10 +159,9 @@ fn majority(survey: &Survey) -> Vec<Finding> {
             format!("start the others{how}. If their data is lost, stop a surviving master, then: zg restore DATA_DIR"),
         ));
     } else if !has_leader {
-        let next =
-            "zg doctor, on the machine of each master: they must reach each other's second port";
+        let next = "run zg doctor on each master's machine: the masters must reach each other's second port";
         all.push(Finding::problem(
-            "a majority of the masters answers, but none leads",
+            "a majority of the masters answers, but there is no leader",
             next,
         ));
     }
@@ -188,7 +187,7 @@ fn majority(survey: &Survey) -> Vec<Finding> {
         has_answered(survey, node.node) && state_of(survey, node.node) == Some(NodeState::Lost)
     }) {
         let what = format!(
-            "master {} runs, but the leader gets no message from it",
+            "master {} runs, but the leader receives no messages from it",
             cut.name
         );
         all.push(Finding::problem(what, "on its machine: zg doctor"));
@@ -293,7 +292,7 @@ pub fn largest_jobs(mut jobs: Vec<JobRecord>) -> Option<Finding> {
 
     Some(Finding::problem(
         format!(
-            "storage is full, and these keep most: {}",
+            "storage is full; the largest jobs are: {}",
             Vec::from_iter(names).join(", ")
         ),
         format!(
@@ -321,7 +320,7 @@ fn clocks(survey: &Survey) -> Vec<Finding> {
     });
     let median = sorted[(sorted.len() - 1) / 2];
     let other = if all.len() == 2 {
-        "that of this machine"
+        "this machine's clock"
     } else {
         "the others"
     };
@@ -334,7 +333,7 @@ fn clocks(survey: &Survey) -> Vec<Finding> {
         let what = format!("the clock of {name} is {amount} {side} {other}");
         Some(Finding::problem(
             what,
-            "where the clock is wrong: timedatectl set-ntp true",
+            "on the machine with the wrong clock: timedatectl set-ntp true",
         ))
     };
     all.iter().copied().filter_map(finding).collect()
@@ -393,7 +392,7 @@ fn of_leader(status: &StatusRecord, nodes: &[NodeRecord], start_hint: &str) -> V
     all.extend(troubles.map(|what| {
         Finding::problem(
             what,
-            "read the log on its machine, mend the cause, and restart it",
+            "read the log on its machine, fix the cause, and restart it",
         )
     }));
 
@@ -426,7 +425,7 @@ fn of_leader(status: &StatusRecord, nodes: &[NodeRecord], start_hint: &str) -> V
     }
     if status.files_lost > 0 {
         all.push(Finding::problem(
-            format!("{} stored files have no copy left", status.files_lost),
+            format!("{} stored files have no replica left", status.files_lost),
             "zg file fsck. If a backup has them: zg restore --files BACKUP",
         ));
     }
@@ -461,13 +460,13 @@ fn upkeep(upkeep: &Upkeep, backed_up_at: Option<WallTime>, now: WallTime) -> Vec
 
     if upkeep.operator_keys == 1 {
         all.push(Finding::advice(
-            "there is only one operator's key",
+            "there is only one operator key",
             "zg key add, then on another machine: zg login FILE",
         ));
     }
     if upkeep.is_deletion_paused {
         all.push(Finding::advice(
-            "nothing is deleted since the restore",
+            "deletion has been paused since the restore",
             "zg cluster resume-deletion",
         ));
     }

@@ -138,7 +138,7 @@ fn ask(cluster: &Cluster, master: &Server) -> Result<MasterAnswer, String> {
         client::ClientError::NoMaster { .. } if connection.is_key_refused() => {
             "it does not know your key".into()
         }
-        client::ClientError::NoMaster { .. } => "it is silent".into(),
+        client::ClientError::NoMaster { .. } => "the request timed out".into(),
         error => error.to_string(),
     })?;
     // It has read its clock at some time during the query.

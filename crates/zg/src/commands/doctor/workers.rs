@@ -95,7 +95,7 @@ impl WorkerFindings {
 
         if let Some(failure) = &survey.health_failure {
             let what = format!("worker {WORKERS} has not passed its health_command: {failure}");
-            let next = "mend its machine; it takes chunks again once the command passes";
+            let next = "fix its machine; it accepts chunks again once the command passes";
             self.add(worker, Finding::problem(what, next));
         }
 
@@ -201,7 +201,7 @@ fn obstacle(
     user: AccountId,
 ) -> Option<String> {
     if !worker.serves(user) {
-        return Some("it serves another account, which can run zg doctor".into());
+        return Some("it serves another account, which can test it with zg doctor".into());
     }
     if worker.health.disk != DiskState::Ok {
         return Some(format!("its disk is {}", worker.health.disk.word()));
@@ -220,7 +220,7 @@ fn obstacle(
             .filter(|node| node.role == role && is_alive(node))
             .any(|node| unreachable.iter().all(|it| it.node != node.node));
         if !is_usable {
-            return Some(format!("it reaches no {role}"));
+            return Some(format!("it cannot reach any {role}"));
         }
     }
     None

@@ -86,15 +86,15 @@ fn text(check: &FileCheck, damaged: &[&Checked], users: &[Vec<u64>], lost: usize
     if !check.silent.is_empty() {
         let intact: u32 = check.files.iter().map(|file| file.right).sum();
         return format!(
-            "{count} files checked: {intact} copies are intact on the nodes that answered\n"
+            "{count} files checked: {intact} replicas are intact on the nodes that answered\n"
         );
     }
     if damaged.is_empty() {
-        return format!("{count} files checked: all copies are intact\n");
+        return format!("{count} files checked: all replicas are intact\n");
     }
 
     let mut text = format!(
-        "{count} files checked: {} lack a copy, {lost} are lost\n",
+        "{count} files checked: {} lack a replica, {lost} are lost\n",
         damaged.len() - lost
     );
     for (file, jobs) in damaged.iter().zip(users) {
@@ -108,13 +108,13 @@ fn text(check: &FileCheck, damaged: &[&Checked], users: &[Vec<u64>], lost: usize
                 )
             }
             (right, _) => format!(
-                "{}: {right} of {} copies are intact\n",
+                "{}: {right} of {} replicas are intact\n",
                 file.record.file, file.record.copies
             ),
         };
     }
     if damaged.len() > lost {
-        text += "Damaged copies are being replaced. See: zg status\n";
+        text += "Damaged replicas are being replaced. See: zg status\n";
     }
     text
 }

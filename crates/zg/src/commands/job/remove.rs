@@ -31,9 +31,12 @@ impl RemoveCommand {
             jobs.retain(|job| job.state.is_terminal());
         }
         if let Some(live) = jobs.iter().find(|job| !job.state.is_terminal()) {
-            let message = format!("job {} has not ended; no job was forgotten", live.number);
+            let message = format!("job {} has not ended; no job was removed", live.number);
             let hint = if live.state == wire::JobState::Stopping {
-                format!("It is stopping. Wait for that: zg job wait {}", live.number)
+                format!(
+                    "It is stopping. Wait until it has ended: zg job wait {}",
+                    live.number
+                )
             } else {
                 format!("Cancel it first: zg job cancel {}", live.number)
             };
@@ -53,7 +56,7 @@ impl RemoveCommand {
         let (key, value) = one_or_all(selector, values);
         output.value(key, value, || {
             jobs.iter()
-                .map(|job| format!("job {} forgotten\n", job.number))
+                .map(|job| format!("job {} removed\n", job.number))
                 .collect()
         });
         Ok(0)

@@ -73,11 +73,11 @@ fn again(
     let others = job.counts.total() - job.counts.finished;
     if matches!(rerun, Rerun::Repair(_)) {
         output.note(&format!(
-            "zg: this runs the files of job {number} again; for your changes, repeat its command with --resume"
+            "zg: this uses the stored files of job {number}; to use changed files, repeat the original command with --resume"
         ));
         match connection.can_resume(&job, &graph.jobs[0])? {
             Err(why) if graph.resumed.is_empty() => output.note(&format!(
-                "zg: the new job lacks the other results of job {number}: {why}"
+                "zg: the new job will not include the other results of job {number}: {why}"
             )),
             _ if others > chunks.len() as u64 => {
                 output.note("zg: its other unfinished chunks do not run, and count as canceled")

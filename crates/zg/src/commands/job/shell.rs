@@ -107,7 +107,7 @@ fn beside_program(
     let socket = match streams.open(job.job, chunk.chunk, StreamPurpose::Session(command))? {
         Opened::Stream(stream) => RecordSocket::new(stream.socket),
         Opened::Over if connection.chunk_at(job.job, chunk.chunk)?.state == ChunkState::Running => {
-            let message = "the worker takes no further command for this chunk";
+            let message = "the worker accepts no more commands for this chunk";
             return Err(Failure::new(ErrorCode::Busy, message));
         }
         Opened::NotRunning | Opened::Over => return Ok(None),
@@ -118,7 +118,7 @@ fn beside_program(
     let ended = converse(connection, socket);
     streams.close();
 
-    let message = "the command was killed: its chunk has ended, or this client was out of reach";
+    let message = "the command was killed: its chunk has ended, or this client was unreachable";
     match ended {
         Ok(Some(code)) => Ok(Some(code)),
         Ok(None) => Err(Failure::new(ErrorCode::SessionLost, message)),
@@ -181,7 +181,7 @@ fn in_place_of_chunk(
     let (draft, left_out) = connection.job_in_place_of(job, chunk.chunk, words, remains)?;
     if let Some(first) = left_out.first() {
         output.note(&format!(
-            "zg: the shell lacks {} of the files that the chunk has left, such as {}. See: zg ls {name}",
+            "zg: the shell is missing {} of the chunk's output files, such as {}. See: zg ls {name}",
             left_out.len(),
             printable(&first.entry.name)
         ));

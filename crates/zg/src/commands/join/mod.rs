@@ -48,9 +48,9 @@ impl JoinCommand {
         if let Some(option) = self.worker.to_arguments().first().filter(|_| !is_worker) {
             let option = option.split('=').next().unwrap_or_default();
             return Err(Failure::usage(format!(
-                "{option} is for workers, but this invitation is not"
+                "{option} applies only to workers, but this invitation is for another role"
             ))
-            .hint("Leave it out"));
+            .hint("Remove the option"));
         }
         match file {
             InvitationFile::Server(invitations) => {
@@ -58,7 +58,10 @@ impl JoinCommand {
             }
             InvitationFile::Single(Invitation {
                 role: Role::Client, ..
-            }) => Err(Failure::usage("this invitation is for a person").hint("Run: zg login FILE")),
+            }) => Err(
+                Failure::usage("this invitation is for a user, not a machine")
+                    .hint("Run: zg login FILE"),
+            ),
             InvitationFile::Single(invitation) if self.service => self.install(context, invitation),
             InvitationFile::Single(invitation) => {
                 if is_worker && !self.worker.is_guest(false) {

@@ -112,7 +112,7 @@ fn text(output: &Output, what: &str, others: &[JoinedKey<'_>]) -> String {
         return text;
     }
 
-    text += "these joined through it:\n";
+    text += "these keys joined through it:\n";
     text += &output.table(
         &["KEY", "ACCOUNT", "ROLE", "NODE", "STATE"],
         &others.iter().map(JoinedKey::row).collect::<Vec<_>>(),

@@ -63,7 +63,7 @@ impl AuditCommand {
             let loss = loss_text(restore, verified.number);
             if !accept_restore {
                 return Err(Failure::new(ErrorCode::JournalDifferent, loss)
-                    .hint("To go on: zg ledger audit --accept-restore"));
+                    .hint("To accept this and continue: zg ledger audit --accept-restore"));
             }
             context.output.note(&loss);
             // A restore explains nothing about the records that it has kept.
@@ -90,7 +90,7 @@ impl AuditCommand {
             verified
         };
         let replayed_from = audit.replayed_from;
-        let hint = "Audit with the zg of the masters' release. Before an upgrade, --at needs the release of that time";
+        let hint = "Audit with the same release of zg as the masters. If --at is before an upgrade, use the release of that time";
         let ledger = audit.ledger().map_err(|error| damaged(error).hint(hint))?;
         let ledger = ledger.ok_or_else(|| {
             Failure::new(ErrorCode::JournalUnknown, "there is no record to verify")
@@ -146,7 +146,7 @@ fn replay(
 
 fn rewritten(number: u64, memory: &Path) -> Failure {
     let message = format!(
-        "the history was changed: it no longer has record {number} as this machine has verified it"
+        "the history was changed: record {number} is not the one that this machine verified earlier"
     );
     let hint = format!("If you know why, delete {} to accept it", memory.display());
     Failure::new(ErrorCode::JournalDifferent, message).hint(hint)

@@ -90,7 +90,7 @@ fn stop_blocker(connection: &mut Connection, node: &NodeRecord) -> Result<Option
                 }
                 0 => None,
                 short => Some(format!(
-                    "{short} files have not been copied to another node yet"
+                    "{short} files have not been replicated to another node yet"
                 )),
             }
         }

@@ -57,7 +57,7 @@ impl RemoveCommand {
             let mut text = format!("{name} was removed, with its processes and keys\n");
             if revoked.contains(&Role::Client) {
                 text +=
-                    "the invitations and tokens that its operator's key has made are revoked too\n";
+                    "the invitations and tokens created with its operator key were also revoked\n";
             }
             text
         });

@@ -60,7 +60,7 @@ impl OfferedWorker {
         if connection.own_account()? != owner {
             return Err(Failure::new(
                 wire::ErrorCode::NotAllowed,
-                format!("only {owner} chooses the workers of project {name}"),
+                format!("only {owner} can choose the workers of project {name}"),
             ));
         }
         if connection.fund_of(*name)?.is_none() {
@@ -82,7 +82,7 @@ impl OfferedWorker {
                 let message = format!("no worker '{node}' {relation} project {name}");
                 Err(
                     Failure::new(wire::ErrorCode::NodeUnknown, message).hint(format!(
-                        "The worker of another account is OWNER/NAME. See: zg project info {name}"
+                        "Name another account's worker as OWNER/NAME. See: zg project info {name}"
                     )),
                 )
             }

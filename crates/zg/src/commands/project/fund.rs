@@ -66,7 +66,7 @@ fn fund(
     if connection.fund_of(name)?.is_some() {
         if terms != FundTerms::default() {
             let hint = format!(
-                "Leave out the options. To change them, first run: zg ledger protocol remove {name}"
+                "Omit the options to add money. To change the terms, first run: zg ledger protocol remove {name}"
             );
             return Err(Failure::usage(format!("project {name} already has a fund")).hint(hint));
         }

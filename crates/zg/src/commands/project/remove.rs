@@ -22,7 +22,7 @@ impl RemoveCommand {
         context
             .output
             .value("project", name.to_string().into(), || {
-                format!("project {name} is removed")
+                format!("project {name} was removed")
             });
         Ok(0)
     }

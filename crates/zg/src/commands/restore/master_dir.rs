@@ -39,7 +39,7 @@ pub fn load_master(settings: &Path) -> Result<(master::Config, Certificate, Node
     let node = config
         .node
         .or(certificate.node())
-        .ok_or_else(|| invalid("the settings of the master name no node"))?;
+        .ok_or_else(|| invalid("the master's settings contain no node ID"))?;
     Ok((config, certificate, node))
 }
 

@@ -198,7 +198,7 @@ impl RestoreCommand {
         };
         if !saved.state.members.contains_key(&node) {
             let message = format!(
-                "{} is of another cluster than {}, or has joined later",
+                "{} belongs to a different cluster than {}, or joined later",
                 config.name,
                 quoted(&self.source)
             );
@@ -378,7 +378,7 @@ fn report(context: &Context, restored: &Restored) -> CommandResult {
     text += &context
         .output
         .table(&["ACCOUNT", "KIND", "HOLDER", "KEY"], &keys);
-    text += &format!("\nA new operator's key is in {}\n", quoted(operator));
+    text += &format!("\nA new operator key is in {}\n", quoted(operator));
     text.extend(
         replaced
             .iter()
@@ -407,7 +407,7 @@ fn report(context: &Context, restored: &Restored) -> CommandResult {
     {
         let old = &old.endpoint;
         text += &format!(
-            "If {old} does not lead here, run on each machine: zg cluster move {endpoint} {key}\n"
+            "If {old} no longer reaches this machine, run on each machine: zg cluster move {endpoint} {key}\n"
         );
     }
     text += "Nothing is deleted until you run: zg cluster resume-deletion\n";

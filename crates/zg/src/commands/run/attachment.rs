@@ -80,7 +80,8 @@ impl AttachOptions {
             input: None,
         };
         if self.pty && !attachment.has_terminal {
-            output.note("zg: the program gets no terminal, because standard input is not one");
+            output
+                .note("zg: the program gets no terminal, because standard input is not a terminal");
         }
 
         let spec = &mut graph.jobs[0].spec;

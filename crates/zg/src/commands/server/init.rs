@@ -47,7 +47,7 @@ fn found(context: &Context, server: &ServerDir, place: &PlaceArguments) -> Resul
     let master = &layout.nodes[0];
     let endpoint = Announcer::new(place.address.as_deref(), []).endpoint(None, &master.bind);
     context.output.note(&format!(
-        "founded a cluster in {}; other machines reach it at {endpoint}",
+        "created a cluster in {}; other machines reach it at {endpoint}",
         quoted(dir)
     ));
 

@@ -117,7 +117,7 @@ impl RunCommand {
                     why if why.is_empty() => "its order was withdrawn, or has expired".into(),
                     why => why,
                 };
-                let message = format!("service {id} did not start, and is ended: {why}");
+                let message = format!("service {id} did not start, and was ended: {why}");
                 return Err(Failure::new(ErrorCode::InvalidRequest, message).exit(1));
             }
 
@@ -128,7 +128,7 @@ impl RunCommand {
                     format!("it is {state}")
                 };
                 let hint = format!(
-                    "It goes on. Check --port, see zg service list, or end it: zg service remove {id}"
+                    "The service keeps running. Check --port, see zg service list, or end it: zg service remove {id}"
                 );
                 return Err(Failure::new(
                     ErrorCode::InvalidRequest,
@@ -206,7 +206,7 @@ impl RunCommand {
                     .all(|offer| offer["node_uuid"] != node.node.to_string())
         });
         let Some(node) = unoffered else {
-            let message = "no node that is offered to you is up, runs containers and has room for this service";
+            let message = "none of the nodes offered to you is up, can run containers, and has enough free resources for this service";
             let hint = "See zg ledger market workers, and name a node with --node OWNER/NAME. Its owner offers it with: zg node offer";
             return Err(Failure::new(ErrorCode::Impossible, message).hint(hint));
         };

@@ -45,8 +45,9 @@ impl Deliveries {
             };
             if let Some((_, other)) = gets.iter().find(is_around) {
                 let message = format!("the results of two jobs would both be in {}", other.to);
-                return Err(Failure::usage(message)
-                    .hint("Give each its own get, or one to the whole graph"));
+                return Err(Failure::usage(message).hint(
+                    "Give each job its own `get` directory, or set one for the whole graph",
+                ));
             }
 
             check_target(

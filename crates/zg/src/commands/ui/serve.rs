@@ -86,7 +86,7 @@ fn open_browser(output: &Output, dir: &Path, page: &str) {
     let Some(browser) = browser() else {
         let address = page.split('/').nth(2).unwrap_or_default();
         output.note(&format!(
-            "zg: open this address in a browser. If that is on another computer, run there first: ssh -NL {address}:{address} {}",
+            "zg: open this address in a browser. If the browser is on another computer, first run there: ssh -NL {address}:{address} {}",
             node::directory::host_name()
         ));
         return;
@@ -107,7 +107,7 @@ fn open_browser(output: &Output, dir: &Path, page: &str) {
 
     match fs::write(&file, text).and_then(|()| command.spawn()) {
         Ok(_) => output
-            .note("zg: if no page appears in your browser, open this address. Ctrl-C stops it"),
+            .note("zg: if the dashboard does not open in your browser, open this address. Ctrl-C stops it"),
         Err(error) => output.note(&format!(
             "zg: cannot start {}: {error}. Open this address in a browser",
             browser.display()
@@ -160,5 +160,8 @@ fn stop_on_hangup() {
 }
 
 fn failed(error: gateway::Error) -> Failure {
-    Failure::new(ErrorCode::System, format!("cannot serve the page: {error}"))
+    Failure::new(
+        ErrorCode::System,
+        format!("cannot serve the dashboard: {error}"),
+    )
 }

@@ -127,7 +127,7 @@ impl Inventory {
 
 pub fn execute() -> CommandResult {
     let order: Order = serde_json::from_reader(io::stdin())
-        .map_err(|error| Failure::usage(format!("this is not an order of zg up: {error}")))?;
+        .map_err(|error| Failure::usage(format!("invalid request from zg up: {error}")))?;
     let site = Site::find(&order)?;
 
     let answer = site.carry_out(&order).map(|text| Inventory {
@@ -159,7 +159,7 @@ impl Site {
             .filter(|_| base.with_file_name("").ends_with("ziggurat/up"))
         else {
             return Err(Failure::usage(
-                "only the copies that zg up has made can be its agents",
+                "only a zg that was installed by zg up can run as its agent",
             ));
         };
         let name = name.to_string_lossy().into_owned();
@@ -306,8 +306,10 @@ impl Site {
                 Some(highest) => data.write(CREATED, &highest.to_string_lossy())?,
                 None if self.data.join(CREATED).exists() => {}
                 None => {
-                    let message =
-                        format!("{} exists, but zg up has not made it", self.data.display());
+                    let message = format!(
+                        "{} exists, but was not created by zg up",
+                        self.data.display()
+                    );
                     return Err(Failure::usage(message).hint("Choose another --dir"));
                 }
             }

@@ -196,7 +196,7 @@ impl Host {
             .lines()
             .find_map(|line| line.strip_prefix(ANSWER_MARK));
         let answer = serde_json::from_str::<Result<Inventory, String>>(answer.unwrap_or_default());
-        answer.map_err(|error| format!("its answer cannot be read: {error}"))?
+        answer.map_err(|error| format!("cannot parse its response: {error}"))?
     }
 
     /// Deletes everything that `zg up` has made for this user.

@@ -31,8 +31,10 @@ impl Run<'_> {
             self.adopt_cluster()?;
         }
         for host in self.hosts.iter_mut().filter(|host| host.is_foreign()) {
-            host.failure =
-                Some("it belongs to another cluster, which zg up has made from elsewhere".into());
+            host.failure = Some(
+                "it belongs to another cluster, which was created by zg up on another computer"
+                    .into(),
+            );
         }
 
         if !is_logged_in
@@ -64,7 +66,7 @@ impl Run<'_> {
 
         if with_server.is_none() {
             let message = format!(
-                "{} is a worker of a cluster that zg up has made",
+                "{} is a worker of a cluster created by zg up",
                 member.name()
             );
             return Err(Failure::new(ErrorCode::Exists, message)
@@ -121,7 +123,9 @@ impl Run<'_> {
                 .any(|it| it.name() == name && it.is_usable())
         };
         if let Some(founder) = self.record.founder.as_ref().filter(|name| !is_usable(name)) {
-            let message = format!("{founder} may have the cluster, so no other machine founds one");
+            let message = format!(
+                "{founder} may have the cluster, so no new cluster is created on another machine"
+            );
             return Err(Failure::new(ErrorCode::NoLeader, message).hint(self.purge_hint()));
         }
 
@@ -129,14 +133,14 @@ impl Run<'_> {
             if let Some(dir) = host.own.other_servers.values().next() {
                 let message = format!("{} has a server already, in {}", host.name(), dir.display());
                 return Err(Failure::new(ErrorCode::Exists, message).hint(
-                    "If zg up has made it, name its machine too. Otherwise add machines to it: zg invite worker",
+                    "If zg up created it, name its machine too. Otherwise add machines to it: zg invite worker",
                 ));
             }
 
             let mut neighbours = host.own.neighbours.iter();
             if let Some((name, _)) = neighbours.find(|(_, id)| **id != self.record.cluster) {
                 let message = format!(
-                    "{} shares its home with {name}, which is in a cluster of zg up",
+                    "{} shares its home with {name}, which is in a cluster created by zg up",
                     host.name()
                 );
                 return Err(Failure::new(ErrorCode::Exists, message)
@@ -179,10 +183,10 @@ impl Run<'_> {
             .find(|it| it.is_usable() && it.own.is_founder);
         let Some(founder) = founder else {
             let message =
-                "these machines have a cluster, but not its first server, which can log you in";
+                "these machines belong to a cluster, but its first server is needed to log you in";
             return Err(Failure::new(ErrorCode::NotAllowed, message)
                 .hint(
-                "Name it too. If it is gone, run zg key add where you are logged in, and zg login FILE here",
+                "Name that server too. If it no longer exists, run zg key add where you are logged in, and zg login FILE here",
             ));
         };
 

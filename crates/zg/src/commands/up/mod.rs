@@ -139,7 +139,10 @@ fn check_same_login(
 fn load_or_begin(dir: &Path) -> Result<UpRecord, Failure> {
     match UpRecord::load(dir)? {
         Some(record) if record.is_purged => {
-            let message = format!("the last cluster is not deleted yet on {}", record.names());
+            let message = format!(
+                "the previous cluster has not been deleted yet on {}",
+                record.names()
+            );
             Err(Failure::new(ErrorCode::Exists, message).hint(format!(
                 "Run: {}. If those machines will not come back: rm -r {}",
                 up_command(dir, "down --purge"),
@@ -148,7 +151,7 @@ fn load_or_begin(dir: &Path) -> Result<UpRecord, Failure> {
         }
         Some(record) => Ok(record),
         None if dir.read_dir().is_ok_and(|mut it| it.next().is_some()) => {
-            let message = format!("{} exists, but zg up has not made it", quoted(dir));
+            let message = format!("{} exists, but was not created by zg up", quoted(dir));
             Err(Failure::usage(message).hint("Give the new cluster a name: --cluster NAME"))
         }
         None => Ok(UpRecord::new()),
@@ -370,7 +373,10 @@ pub fn cluster_dir(context: &Context) -> Result<PathBuf, Failure> {
     match name {
         Some(name) => Ok(known_clusters()?.path_of(name)),
         None => {
-            let message = format!("--cluster: {} is no name for this cluster", quoted(given));
+            let message = format!(
+                "--cluster: {} cannot be used as a cluster name",
+                quoted(given)
+            );
             Err(Failure::usage(message).hint("For the directory of the servers' data, use --dir"))
         }
     }

@@ -98,7 +98,7 @@ impl Run<'_> {
         let sharing: Vec<&str> = self.hosts.iter().filter(is_seen).map(Host::name).collect();
         if sharing.len() > 1 {
             eprint(&format!(
-                "warning: the servers on {} share a file system, so all their data is lost with it. \
+                "warning: the servers on {} share a file system, so its failure would lose all their data. \
                  For a new cluster, name a directory on each machine's own disk with --dir\n",
                 sharing.join(", ")
             ));
@@ -237,7 +237,7 @@ pub(super) fn wait_until_up(
                 host.of_worker()
             };
             if !inventory.running.contains(&part) {
-                return Err(log_end(host, part, &format!("its {word} has ended")));
+                return Err(log_end(host, part, &format!("its {word} has exited")));
             }
         }
         std::thread::sleep(POLL_INTERVAL);

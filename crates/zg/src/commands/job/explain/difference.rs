@@ -30,7 +30,7 @@ pub fn of_job(connection: &mut Connection, job: &JobRecord) -> Result<Option<Str
             lines.push(describe_wrong(connection, job, copy, chunk)?);
         } else if disputed.is_none() {
             lines.push(format!(
-                "a chunk of one copy ended differently than in the majority. Its outputs are in job {}",
+                "in one redundant run, a chunk differs from the majority. Its outputs are in job {}",
                 copy.number
             ));
         }
@@ -68,7 +68,7 @@ fn describe_wrong(
     let chunk = job.array.number(chunk);
     let number = copy.number;
     Ok(format!(
-        "the copy on {worker} was wrong: chunk {chunk} differs from the majority in {what}. Its outputs are in job {number}"
+        "the redundant run on {worker} was wrong: chunk {chunk} differs from the majority in {what}. Its outputs are in job {number}"
     ))
 }
 
@@ -90,13 +90,13 @@ fn describe_dispute(
 
     let what = match differing_parts(connection, &runs)? {
         Some(names) => format!("they differ in {names}"),
-        None => "too few copies have run it".into(),
+        None => "too few redundant runs have completed it".into(),
     };
 
     let chunk = job.array.number(chunk);
     let numbers = numbers.join(", ");
     Ok(format!(
-        "the copies of chunk {chunk} have no majority: {what}. Their outputs are in jobs {numbers}"
+        "the redundant runs of chunk {chunk} have no majority: {what}. Their outputs are in jobs {numbers}"
     ))
 }
 

@@ -145,7 +145,7 @@ fn failures_text(connection: &mut Connection, job: &JobRecord, failures: &Failur
             .map(|it| printable(it.as_bytes()))
         {
             text += &format!(
-                "  all of them on {worker}, which finished none; to avoid it: --exclude-node {worker}\n"
+                "  all failed on {worker}, where no chunk has finished; to avoid it: --exclude-node {worker}\n"
             );
         }
     }
@@ -160,7 +160,7 @@ fn failures_text(connection: &mut Connection, job: &JobRecord, failures: &Failur
     }
     if let Some(sample) = failures.sample {
         text += &format!(
-            "this is from a sample of {sample} of the {} failed chunks\n",
+            "these counts are estimated from {sample} of the {} failed chunks\n",
             job.counts.failed
         );
     }

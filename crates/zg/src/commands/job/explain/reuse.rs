@@ -81,7 +81,7 @@ impl Reuse {
         let without = match (cache.earlier.is_empty(), cache.is_chosen) {
             (true, true) => "of --cache=refresh",
             (true, false) => "no earlier job with --cache has this name or command",
-            (false, _) => "their keys were new; the earlier job has been deleted since",
+            (false, _) => "their cache keys were new; the earlier job has since been deleted",
         };
 
         let mut misses = MissReader::default();
@@ -115,7 +115,7 @@ impl Reuse {
             let text = match reason {
                 RunReason::Changed => format!("{first}{more} changed"),
                 RunReason::New => format!("{first}{more} {verb} new"),
-                RunReason::Gone => format!("{first}{more} {verb} gone"),
+                RunReason::Gone => format!("{first}{more} {verb} missing"),
                 RunReason::Unknown => format!("{first}{more} could not be compared"),
                 RunReason::Other(text) => text.clone(),
             };
@@ -345,7 +345,7 @@ impl JobComparison {
                 ),
                 None => (
                     RunReason::Other(format!(
-                        "their keys were new, or results of job {} were missing",
+                        "their cache keys were new, or results of job {} were missing",
                         self.number
                     )),
                     None,
@@ -381,7 +381,7 @@ fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
         (
             before.command.submit_dir != now.command.submit_dir && now.project.view.is_some()
                 || before.project.folder != now.project.folder,
-            "the path of the folder",
+            "the path of the project directory",
         ),
         (
             before.project.program != now.project.program,

@@ -26,10 +26,10 @@ pub fn check_target(
 
         if !job.spec.table.is_empty() && !names.has_template() && to.0.contains(&b'{') {
             let columns = job.spec.table.columns().join(", ");
-            return Err(
-                Failure::usage(format!("--get {to} names no column of the job"))
-                    .hint(format!("Its columns are: {columns}")),
-            );
+            return Err(Failure::usage(format!(
+                "--get {to} uses a column that the job does not have"
+            ))
+            .hint(format!("Its columns are: {columns}")));
         }
 
         if job.spec.outputs.naming == ResultNaming::File && !is_merged && jobs.len() == 1 {
@@ -59,6 +59,6 @@ pub fn check_target(
 }
 
 pub(super) fn template_for_graph() -> Failure {
-    Failure::usage("--get cannot have a column for a whole graph")
-        .hint("Give each job its own get in the file")
+    Failure::usage("the --get of a whole graph cannot contain a column")
+        .hint("Give each job its own `get` field in the graph file")
 }

@@ -386,7 +386,7 @@ impl LocalResults {
         if !self.leftovers.is_empty() {
             let paths = self.leftovers.iter();
             output.warn(&format!(
-                "warning: {} also has files that are no results of job {}: {}",
+                "warning: {} also has files that are not results of job {}: {}",
                 quoted(&self.path),
                 self.number,
                 listed(paths.map(|path| printable(path.as_os_str().as_bytes())))
@@ -408,22 +408,21 @@ impl LocalResults {
         let number = self.number;
         if !self.elsewhere.is_empty() {
             output.note(&format!(
-                "zg: job {number} also wrote {}, which a get does not put among your files. To fetch \
+                "zg: job {number} also wrote {}, which zg get does not write into your project directory. To fetch \
                  all: zg get {number} job-{number}",
                 listed(self.elsewhere.iter().map(shown))
             ));
         }
         if !self.refused.is_empty() {
             output.note(&format!(
-                "zg: left out {}: the worker of another account cannot give you a .git, a \
-                 .zgignore, or a link that leaves the directory",
+                "zg: left out {}: results from another account's worker must not contain .git, .zgignore, or a symlink that leaves the directory",
                 listed(self.refused.iter().map(shown))
             ));
         }
         if !self.deleted.is_empty() {
             let names = listed(self.deleted.iter().map(shown));
             output.note(&format!(
-                "zg: job {number} deleted {names}; a get deletes nothing"
+                "zg: job {number} deleted {names}; zg get does not delete local files"
             ));
         }
         self.warn_of_leftovers(output);

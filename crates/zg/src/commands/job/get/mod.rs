@@ -189,8 +189,9 @@ fn get_to_url(
     options: GetOptions,
 ) -> CommandResult {
     if !selection.is_whole() {
-        let failure =
-            Failure::usage("a URL takes all results of a job, because its manifest lists them");
+        let failure = Failure::usage(
+            "only all results of a job can be written to a URL, because the manifest lists them all",
+        );
         return Err(failure.hint(format!("Run: zg get {} {to}", found.number)));
     }
 
