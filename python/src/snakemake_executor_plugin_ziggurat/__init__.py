@@ -34,7 +34,7 @@ _ERROR_LINES = 25
 # A chunk has ended if its state in `Job.states` is at least this number.
 _FINISHED = 2
 _CAUSES = {
-    "oom": "took more memory than mem_mb",
+    "oom": "used more memory than mem_mb",
     "timeout": "took longer than its runtime",
     "worker_lost": "lost its workers",
 }

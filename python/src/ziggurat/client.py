@@ -207,7 +207,7 @@ class Client:
             inputs = [inputs] if isinstance(inputs, (str, os.PathLike)) else inputs
             definition = {**request, "input": [self._stored(os.fspath(word)) for word in inputs]}
             why = self.why_no_zg()
-            notes = [f"ziggurat: the folder and the environment are not sent, because zg {why}"]
+            notes = [f"ziggurat: the project and its environment are not sent, because zg {why}"]
         for line in notes:
             print_note(line)
         return definition
@@ -353,7 +353,7 @@ class Job:
         query = {"sort": sort, "descending": int(descending)} if sort else None
         table = self.client.request("GET", f"/jobs/{self.id}/table", query=query)
         if table["unreadable"]:
-            message = f"the output of chunk {table['unreadable'][0]} of job {self.number} is gone"
+            message = f"cannot read the output of chunk {self.number}.{table['unreadable'][0]}"
             raise ZigguratError(404, "not_found", message, f"See: zg table {self.number}")
 
         # JSON has no such numbers.

@@ -207,7 +207,7 @@ class Dispatcher:
             self._is_woken = True
 
     def _broken(self) -> BrokenProcessPool:
-        broken = BrokenProcessPool(f"the executor cannot go on: {self._error}")
+        broken = BrokenProcessPool(f"the executor cannot continue: {self._error}")
         broken.__cause__ = self._error
         return broken
 
@@ -475,26 +475,26 @@ class Dispatcher:
         if (process is None or not process.is_ready) and cause not in ("left", "lost", "preempted"):
             self._failed_starts += 1
             if cause != "input_missing" or self._failed_starts >= _LOSSES_MAX:
-                why = "a process took too much memory" if cause == "oom" else line
-                raise CallError(f"{why or 'a process has failed at its start'}. {hint}")
+                why = "a process used too much memory" if cause == "oom" else line
+                raise CallError(f"{why or 'a process failed to start'}. {hint}")
         if process is None:
             return
 
         self._flush_output(process)
         if process.open_file and cause != "left" and not is_stopped and not crash:
-            text = f"a process has vanished while {process.open_file} was open. {hint}"
+            text = f"a process was lost while {process.open_file} was open. {hint}"
             self._fail_late(CallError(text))
         if process.has_programs:
             text = (
-                "a process has ended before a program that a call had left running, so its files "
+                "a process exited before a program that a call had left running, so its files "
                 f"may be missing. Wait for it in the call. {hint}"
             )
             self._fail_late(CallError(text))
 
         calls = [call for call, _ in process.queue.calls.values()]
         why = {
-            "oom": "took too much memory",
-            "input_missing": f"could not go on: {line}",
+            "oom": "used too much memory",
+            "input_missing": f"could not continue: {line}",
         }.get(cause) or (crash[1] if crash else "lost its worker")
         error = CallError(f"the process of this call {why}. {hint}")
 

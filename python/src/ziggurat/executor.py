@@ -173,7 +173,7 @@ class Executor(concurrent.futures.Executor):
         if buffersize is not None and buffersize < 1:
             raise ValueError("buffersize must be None or > 0")
         if buffersize is not None and progress:
-            raise ValueError("progress needs the number of all calls, so leave out buffersize")
+            raise ValueError("progress needs the total number of calls; omit buffersize")
 
         end = None if timeout is None else time.monotonic() + timeout
         items = ((arguments, {}) for arguments in zip(*iterables))
@@ -255,7 +255,7 @@ class Executor(concurrent.futures.Executor):
 def check_options(flags: dict[str, Any], allowed: Container[str] = ()) -> None:
     for name in flags:
         if name in _RESERVED and name not in allowed:
-            raise TypeError(f"calls do not take the option {name}; use Client.submit")
+            raise TypeError(f"calls do not accept the option {name}; use Client.submit")
 
 
 def _seconds(name: str, value: Seconds) -> float:

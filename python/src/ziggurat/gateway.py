@@ -108,7 +108,7 @@ class _LoopbackConnection(http.client.HTTPConnection):
             raise ZigguratError(
                 400,
                 "gateway_unproved",
-                f"the token is not sent to {self.host}:{port}, which could be anybody without TLS",
+                f"the token is not sent to {self.host}:{port}, because it does not use TLS",
                 "Use an https address, or unset ZG_URL to use the cluster of zg",
             )
 

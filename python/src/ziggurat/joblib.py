@@ -56,7 +56,7 @@ class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
     ):
         super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
         if inner_max_num_threads is not None:
-            raise ValueError("the backend ziggurat takes cpus= instead of inner_max_num_threads=")
+            raise ValueError("the ziggurat backend accepts cpus= instead of inner_max_num_threads=")
         self._options = {_OPTIONS.get(name, name): value for name, value in options.items()}
         self._executor: Optional[Executor] = None
         self._key: tuple = ()
@@ -73,7 +73,7 @@ class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **options: Any) -> int:
         for name in options.keys() - _OPTIONS.keys() - _TUNING:
-            raise TypeError(f"the backend ziggurat does not take {name}= from Parallel")
+            raise TypeError(f"the ziggurat backend does not accept {name}= from Parallel")
         if options.get("mmap_mode") in ("r+", "w+"):
             raise ValueError("calls on a cluster cannot write to shared arrays: remove mmap_mode=")
 

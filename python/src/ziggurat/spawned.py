@@ -35,7 +35,7 @@ class SpawnedJob(Job, Generic[T]):
         chunk = f"{self.number}.{row['chunk']}"
         files = {output["name"]: output["file"] for output in row["outputs"] or []}
         if RESULT not in files:
-            why = "is no call of spawn" if row["state"] == "finished" else "has no result"
+            why = "was not started by spawn" if row["state"] == "finished" else "has no result"
             raise CallError(f"chunk {chunk} {why}. See: zg chunk info {chunk}")
 
         if row["node"] not in trusted:

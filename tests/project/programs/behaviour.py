@@ -440,7 +440,7 @@ with ziggurat.Executor(1) as executor:
 """
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
     for place in (b"'rng'", b"'model'", b"the defaults of '<lambda>'"):
-        assert b"the generator in " + place in ended.stderr
+        assert b"the random number generator in " + place in ended.stderr
 
 
 def test_odd_exceptions_and_a_buffer_behave_as_in_the_standard_pool():

@@ -94,12 +94,12 @@ class Child:
         if os.environ["ZG_OUTPUT_DIR"] != "/zg/out":
             self.warn(
                 "calls run on a worker without a sandbox, where absolute paths do not lead to the "
-                "copy of your folder. See: zg doctor"
+                "copy of your project directory. See: zg doctor"
             )
         if not self.sees_detached:
             self.warn(
                 "the workers' Python has no ctypes, so programs that calls start in the background "
-                "are killed without notice when their process leaves"
+                "are killed without notice when their process exits"
             )
 
         self.program.import_script()
@@ -113,7 +113,7 @@ class Child:
         self.leftovers.exempt_servers()
         for path in self.files.discard_changes()[:1] if self.files else []:
             self.warn(
-                f"the initializer has written {path}, but only what calls write comes back. "
+                f"the initializer has written {path}, but only calls can return files. "
                 "Other processes do not see it, so it cannot be a lock"
             )
         self.end_output()

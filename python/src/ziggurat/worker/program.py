@@ -103,10 +103,7 @@ class ClientProgram:
             with open(self.main.__file__, "rb") as file:
                 exec(compile(file.read(), self.main.__file__, "exec"), vars(self.main))
         except (Exception, SystemExit) as error:
-            self.warn(
-                "the workers run without a part of what the script sets up, which fails there: "
-                f"{error!r}"
-            )
+            self.warn(f"part of the script's setup fails on the workers, and is skipped: {error!r}")
         self.main.__name__ = "__main__"
 
         for name, number in self.setup["classes"].items():
@@ -182,8 +179,8 @@ class ClientProgram:
 
     def warn_of_generator(self, how):
         self.warn(
-            f"the generator in {how}, so each process draws the same numbers from it. Pass a seed "
-            "to each call"
+            f"the random number generator in {how}, so each process draws the same numbers "
+            "from it. Pass a seed to each call"
         )
 
     def load_call(self, callable_pickles, arguments):

@@ -134,7 +134,7 @@ class Supervisor:
         except ConnectionResetError:
             content = b""
         if not content:
-            sys.exit("the executor that has submitted this job is gone")
+            sys.exit("the executor that submitted this job has exited")
 
         self.active_at = time.monotonic()
         self.from_client += content
@@ -223,7 +223,7 @@ class Supervisor:
             _write_all(self.output, b"".join(self.to_client))
         except OSError:
             if not self.has_left:
-                sys.exit("the executor that has submitted this job is gone")
+                sys.exit("the executor that submitted this job has exited")
         self.to_client.clear()
 
     def end(self, status):
