@@ -173,11 +173,11 @@ fn survey_rows(survey: &Survey) -> Vec<(&'static str, String)> {
     for lack in &abilities.lacks {
         let ability = lack.ability;
         rows.push((
-            "lacks",
+            "missing",
             format!("{}: {}", ability.name(), ability.consequence()),
         ));
         rows.push(("  why", lack.why.clone()));
-        rows.push(("  cure", lack.cure.clone()));
+        rows.push(("  fix", lack.cure.clone()));
     }
     for unreachable in &survey.unreachable {
         rows.push((
