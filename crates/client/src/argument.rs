@@ -31,7 +31,7 @@ pub fn describe(name: &str, of: &Type) -> &'static str {
         "disk_price" => "Price of reserved volumes, e.g. '0.001 ZIG/gib-hour' [default: free]",
         "dispatcher" => "Account of the dispatcher",
         "dispatcher_pay" => {
-            "Additional pay for the cluster, which assigns the work, e.g. '0.1 ZIG/cpu-hour'"
+            "Additional pay for the dispatcher, by default the cluster, e.g. '0.1 ZIG/cpu-hour'"
         }
         "dtport" => "Port for data",
         "email" => "Email address",

@@ -103,6 +103,99 @@ fn the_cluster_is_paid_for_its_own_nodes_and_as_the_dispatcher() {
     );
 }
 
+fn dispatcher(account: &str) -> Body {
+    Body::default().name(account).name("alice")
+}
+
+/// Runs a job of alice's protocol for 100 microseconds on a node of the cluster.
+fn run_a_job(world: &mut World) {
+    let work = MeteredWork {
+        node: None,
+        ..work(100)
+    };
+    world.ledger.meter(&work, LATER);
+    world.ledger.settle_work(7, LATER);
+}
+
+/// Adds carol, who owns a second protocol for alice.
+fn add_second_owner(world: &mut World) {
+    world.register("carol", 6);
+    world.give("carol", 10_000);
+    let protocol = json!({
+        "title": "Second", "owner": "carol", "researcher": "alice", "fundaccount": "carol",
+        "fund": "1.0000 ZIG", "tokencontract": "zgtoken", "datadir": "",
+        "dispatcher_pay": "1.0000 ZIG/cpu-hour", "pay": "1.0000 ZIG/cpu-hour",
+    });
+    let protocol = named(Kind::AddProtocol, protocol);
+    world.accept("carol", Kind::AddProtocol, protocol);
+}
+
+#[test]
+fn the_dispatcher_that_the_owner_registers_is_paid_until_it_is_deleted() {
+    let mut world = World::with_protocol("500.0000 ZIG", HALF, ONE);
+    world.accept("alice", Kind::RegisterDispatcher, dispatcher("bob"));
+    run_a_job(&mut world);
+    assert_eq!(
+        times(&world.ledger, ContributorRole::Dispatcher, "bob"),
+        Some((100, 0))
+    );
+    assert_eq!((world.units("bob"), world.units("operator")), (50, 100));
+
+    world.accept("alice", Kind::DeleteDispatcher, dispatcher("bob"));
+    run_a_job(&mut world);
+    assert_eq!((world.units("bob"), world.units("operator")), (50, 250));
+}
+
+#[test]
+fn a_replaced_dispatcher_keeps_the_time_that_was_metered_for_it() {
+    let mut world = World::with_protocol("500.0000 ZIG", HALF, ONE);
+    world.register("carol", 6);
+    world.accept("alice", Kind::RegisterDispatcher, dispatcher("bob"));
+    let first = MeteredWork {
+        node: None,
+        ..work(20)
+    };
+    world.ledger.meter(&first, LATER);
+
+    world.accept("alice", Kind::RegisterDispatcher, dispatcher("carol"));
+    run_a_job(&mut world);
+    assert_eq!((world.units("bob"), world.units("carol")), (10, 50));
+}
+
+#[test]
+fn the_owner_of_another_protocol_cannot_replace_or_delete_the_dispatcher() {
+    let mut world = World::with_protocol("500.0000 ZIG", HALF, ONE);
+    add_second_owner(&mut world);
+    world.accept("alice", Kind::RegisterDispatcher, dispatcher("bob"));
+
+    assert_eq!(
+        world.submit("carol", Kind::DeleteDispatcher, dispatcher("bob")),
+        Err("not_registered")
+    );
+    world.accept("carol", Kind::RegisterDispatcher, dispatcher("bob"));
+    world.accept("carol", Kind::DeleteDispatcher, dispatcher("bob"));
+    world.accept("carol", Kind::RegisterDispatcher, dispatcher("carol"));
+
+    run_a_job(&mut world);
+    assert_eq!((world.units("bob"), world.units("carol")), (50, 0));
+}
+
+#[test]
+fn a_contributor_that_is_registered_again_starts_without_unpaid_time() {
+    let mut world = World::with_protocol("500.0000 ZIG", 0, ONE);
+    world.accept("alice", Kind::RegisterDispatcher, dispatcher("bob"));
+    run_a_job(&mut world);
+    world.accept("alice", Kind::DeleteDispatcher, dispatcher("bob"));
+    world.accept("alice", Kind::RegisterDispatcher, dispatcher("bob"));
+
+    let protocol = Body::default().name("alice").name("alice");
+    world.accept("alice", Kind::DeleteProtocol, protocol);
+    assert_eq!(
+        times(&world.ledger, ContributorRole::Dispatcher, "bob"),
+        Some((0, 0))
+    );
+}
+
 #[test]
 fn a_node_is_paid_for_at_most_its_admitted_cpus_on_the_clock_of_the_masters() {
     let mut world = at_work();

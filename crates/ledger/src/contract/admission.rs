@@ -57,9 +57,9 @@ impl Ledger {
                 && pay.amount >= price.amount
     }
 
-    /// The protocol whose workers `sender` chooses: its own, or the main one if it acts for the
-    /// jobs contract.
-    fn protocol_of_sender(&self, sender: Name, researcher: Name) -> Result<ProtocolKey> {
+    /// The protocol whose workers and dispatcher `sender` chooses: its own, or the main one if it
+    /// acts for the jobs contract.
+    pub(super) fn protocol_of_sender(&self, sender: Name, researcher: Name) -> Result<ProtocolKey> {
         if self.protocol(sender, researcher).is_some() {
             self.expect_connected()?;
             return Ok(ProtocolKey {

@@ -83,12 +83,28 @@ impl Ledger {
         Ok(())
     }
 
+    /// Sets the dispatcher of one protocol, and replaces the previous one. Anybody can add a
+    /// protocol for a researcher, so the choice must not affect the researcher's other protocols.
     pub(crate) fn register_dispatcher(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (dispatcher, researcher) = unpack(body, |from| (from.name(), from.name()))?;
-        self.expect_jobs_authority(sender)?;
-        self.expect_researcher(researcher)?;
+        let key = self.protocol_of_sender(sender, researcher)?;
         self.accounts.expect(dispatcher)?;
-        self.add_contributor(ContributorRole::Dispatcher, dispatcher, researcher)
+        ensure!(
+            self.registry.protocols[&key].dispatcher != Some(dispatcher),
+            "already_registered",
+            "'{dispatcher}' is already a dispatcher of '{researcher}'"
+        );
+
+        self.set_dispatcher(key, Some(dispatcher));
+        let row = ContributionKey::new(ContributorRole::Dispatcher, dispatcher, researcher);
+        self.jobs.contributions.entry(row).or_default();
+        emit!(self, "jobs.dispatcher_registered", dispatcher, researcher);
+        Ok(())
+    }
+
+    fn set_dispatcher(&mut self, key: ProtocolKey, dispatcher: Option<Name>) {
+        let protocol = self.registry.protocols.get_mut(&key);
+        protocol.expect("the caller has found it").dispatcher = dispatcher;
     }
 
     pub(super) fn add_contributor(
@@ -117,10 +133,53 @@ impl Ledger {
         Ok(())
     }
 
+    /// Removes the dispatcher of one protocol. Its row stays while another protocol uses it.
     pub(crate) fn delete_dispatcher(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (dispatcher, researcher) = unpack(body, |from| (from.name(), from.name()))?;
-        self.expect_jobs_authority(sender)?;
-        self.remove_contributor(ContributorRole::Dispatcher, dispatcher, researcher)
+        let role = ContributorRole::Dispatcher;
+        let Some(owners) = self.registry.owners.get(&researcher) else {
+            self.expect_jobs_authority(sender)?;
+            return self.remove_contributor(role, dispatcher, researcher);
+        };
+
+        let key = self.protocol_of_sender(sender, researcher)?;
+        let is_own = self.registry.protocols[&key].dispatcher == Some(dispatcher);
+        let is_shared = owners.iter().any(|&owner| {
+            let other = ProtocolKey { owner, researcher };
+            let is_named = self.registry.protocols[&other].dispatcher == Some(dispatcher);
+            other != key && (is_named || self.owes_dispatcher(other, dispatcher))
+        });
+
+        if is_shared {
+            ensure!(
+                is_own,
+                "not_registered",
+                "'{dispatcher}' is a dispatcher of another owner's protocol for '{researcher}'"
+            );
+            ensure!(
+                !self.owes_dispatcher(key, dispatcher),
+                "unpaid_remaining",
+                "'{dispatcher}' still has unpaid time: run zg ledger contract payout first"
+            );
+            emit!(self, "jobs.dispatcher_deleted", dispatcher, researcher);
+        } else {
+            self.remove_contributor(role, dispatcher, researcher)?;
+        }
+
+        if is_own {
+            self.set_dispatcher(key, None);
+        }
+        Ok(())
+    }
+
+    /// True if a protocol owes a dispatcher money, or has metered time for it.
+    fn owes_dispatcher(&self, key: ProtocolKey, contributor: Name) -> bool {
+        let role = ContributorRole::Dispatcher;
+        let debts = &self.registry.protocols[&key].debts;
+        let debt = debts.get(&Creditor { role, contributor });
+        let is_metered =
+            |of: &Metered| (of.role, of.protocol, of.contributor) == (role, key, contributor);
+        debt.is_some_and(|debt| debt.due.units() > 0) || self.jobs.metered.keys().any(is_metered)
     }
 
     pub(super) fn remove_contributor(
@@ -146,6 +205,8 @@ impl Ledger {
         self.jobs
             .contributions
             .remove(&ContributionKey::new(role, contributor, researcher));
+        self.registry
+            .clear_unpaid_time(Creditor { role, contributor }, researcher);
         self.emit(
             format!("jobs.{word}_deleted"),
             [

@@ -30,7 +30,7 @@ impl Ledger {
         })
     }
 
-    /// Credits time to the owner of the node, and to the cluster as its dispatcher.
+    /// Credits time to the owner of the node, and to the protocol's dispatcher.
     pub fn meter(&mut self, work: &MeteredWork, epoch_us: u64) -> Applied {
         let time = self.paid_time(work, epoch_us);
         if time == 0 {
@@ -55,10 +55,11 @@ impl Ledger {
                 admitted.count(work.since_us, time);
                 admitted.seller
             });
+        let dispatcher = protocol.dispatcher.unwrap_or(cluster);
 
         for (role, contributor) in [
             (ContributorRole::Worker, worker),
-            (ContributorRole::Dispatcher, cluster),
+            (ContributorRole::Dispatcher, dispatcher),
         ] {
             let is_registered = self
                 .contribution(role, contributor, work.researcher)

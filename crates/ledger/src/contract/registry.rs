@@ -113,6 +113,7 @@ impl Ledger {
                 debts: Default::default(),
                 pays_by_hand: from.appended_flag(),
                 admitted: Default::default(),
+                dispatcher: None,
             };
             (ProtocolKey { owner, researcher }, protocol)
         })?;

@@ -32,6 +32,8 @@ pub struct Protocol {
     pub pays_by_hand: bool,
     /// The nodes of other accounts that its owner has chosen.
     pub(crate) admitted: BTreeMap<NodeUuid, AdmittedWorker>,
+    /// The account that is credited for dispatching its jobs; `None` = the cluster's account.
+    pub(crate) dispatcher: Option<Name>,
 }
 
 worded!(
@@ -189,6 +191,17 @@ impl Registry {
             .copied()
             .expect("a researcher without owners is removed");
         Ok(ProtocolKey { owner, researcher })
+    }
+
+    /// Clears the time of a contributor's debts, because the row that counted it was deleted. A
+    /// fraction of the smallest unit remains due.
+    pub(crate) fn clear_unpaid_time(&mut self, creditor: Creditor, researcher: Name) {
+        for &owner in self.owners.get(&researcher).into_iter().flatten() {
+            let protocol = self.protocols.get_mut(&ProtocolKey { owner, researcher });
+            if let Some(debt) = protocol.and_then(|it| it.debts.get_mut(&creditor)) {
+                debt.time = 0;
+            }
+        }
     }
 
     pub(crate) fn insert(&mut self, key: ProtocolKey, protocol: Protocol) {

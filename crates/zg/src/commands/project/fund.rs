@@ -42,7 +42,7 @@ pub struct FundTerms {
     /// Pay for each hour that a CPU is held, e.g. '1 ZIG/cpu-hour'; required for a new fund
     #[arg(long, value_name = "RATE")]
     pay: Option<String>,
-    /// Additional pay for the cluster, which assigns the work
+    /// Additional pay for the dispatcher, by default the cluster
     #[arg(long, value_name = "RATE")]
     dispatcher_pay: Option<String>,
     /// Pay only when `zg ledger contract payout` is called, instead of every minute
