@@ -22,7 +22,7 @@ use terminal::context::{CommandResult, Context};
 use crate::ui::ids;
 use crate::ui::json_text::{self, plain};
 use signing_account::{SigningAccount, register};
-use table::{CommandGroup, CommandSpec, GROUPS, OF_NODES, OF_TASKS, Operation};
+use table::{CommandGroup, CommandSpec, GROUPS, List, OF_NODES, OF_TASKS, Operation, Show};
 
 /// The environment variable that names the account that signs.
 const ACCOUNT_VARIABLE: &str = "ZG_ACCOUNT";
@@ -73,6 +73,10 @@ impl CommandSpec {
             Operation::OpenAccount => command.visible_alias("new"),
             Operation::Act(Kind::CreateTask) => command.visible_alias("register"),
             Operation::Act(Kind::RegisterReservation) => command.visible_alias("create"),
+            List("reservations", ..) => command.visible_alias("reservation_list"),
+            Show("reservations/{reservation}") => command.visible_alias("reservation_get"),
+            List("reservations/workloads", ..) => command.visible_alias("workloads_list"),
+            Show("reservations/workloads/{workload}") => command.visible_alias("workload_get"),
             _ => command,
         };
 
