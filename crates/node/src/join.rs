@@ -26,7 +26,8 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 /// How a process joins.
 #[derive(Clone, Debug, Default)]
 pub struct JoinOptions {
-    /// Its name; `None` = HOST-ROLE.
+    /// Its name; `None` = HOST-ROLE. A master, load balancer or storage node appends a number if
+    /// that name is taken.
     pub name: Option<String>,
     /// The setting `address`.
     pub address: Option<String>,
@@ -95,6 +96,9 @@ impl Invitation {
         } else {
             let mut settings = self.settings(&own, options.address.as_deref(), &listed);
             settings.via = options.via.hosts().to_vec();
+            if options.name.is_none() && role != Role::Worker {
+                settings.name = unused_name(&settings.name, &masters.other_names()?);
+            }
             if matches!(role, Role::Master | Role::Storage) {
                 dir.write_receipt_key(masters.query(&GetReceiptKey)?.key)?;
             }
@@ -137,6 +141,15 @@ impl Invitation {
             ..ProcessSettings::new(own, binds, entries)
         }
     }
+}
+
+/// `name`, or else the first of `name2`, `name3`, ... that is not taken.
+fn unused_name(name: &str, taken: &[String]) -> String {
+    let numbered = (2..).map(|number| format!("{name}{number}"));
+    std::iter::once(name.to_owned())
+        .chain(numbered)
+        .find(|name| !taken.contains(name))
+        .expect("there are more numbers than nodes")
 }
 
 /// Connections to the masters for a process that has no settings yet.
@@ -267,6 +280,13 @@ impl Conversation {
         }
     }
 
+    /// The names of the cluster's other nodes.
+    fn other_names(&mut self) -> Result<Vec<String>, JoinError> {
+        let nodes = self.query(&ListNodes::default())?.items;
+        let others = nodes.iter().filter(|record| record.node != self.node);
+        Ok(others.map(|record| record.full_name()).collect())
+    }
+
     /// The other masters, with the addresses that a new master connects to.
     fn group(&mut self, own: NodeId) -> Result<Vec<MasterEntry>, JoinError> {
         let mut group = Vec::new();
@@ -319,6 +339,13 @@ impl Conversation {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_default_name_that_is_taken_gets_a_number() {
+        let taken = ["a-master", "a-master2"].map(String::from);
+        assert_eq!(unused_name("a-master", &taken), "a-master3");
+        assert_eq!(unused_name("b-master", &taken), "b-master");
+    }
 
     #[test]
     fn written_settings_have_the_names_that_roles_read() {
