@@ -1,4 +1,4 @@
-//! How long does it take to parse and build a message, and how often does it allocate?
+//! How many messages per second can one core parse and build, and how often does it allocate?
 //!
 //! The baseline copies the frame, which is the minimum cost of any parser that does not work in
 //! place.
@@ -8,7 +8,7 @@ use std::hint::black_box;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bench::Pair;
-use criterion::{BatchSize, Criterion};
+use criterion::{BatchSize, Criterion, Throughput};
 use wire::{
     FileRequest, FixedPart, JobId, KINDS, Kind, Message, NodeId, WorkerRequest, WorkerStatus,
 };
@@ -125,16 +125,22 @@ fn table() {
 fn main() {
     table();
     let mut criterion = Criterion::default().configure_from_args();
+    let mut group = criterion.benchmark_group("message");
+    // An element is one message, so "Melem/s" means million messages per second.
+    group.throughput(Throughput::Elements(1));
+
     for row in KINDS {
         let frame = a_frame(row.kind);
-        criterion.bench_function(&format!("parse/{}", row.name), |b| b.iter(|| parse(&frame)));
+        group.bench_function(format!("parse/{}", row.name), |b| b.iter(|| parse(&frame)));
     }
-    criterion.bench_function("build/worker_request", |b| b.iter(build_worker_request));
-    criterion.bench_function("build/worker_status", |b| b.iter(build_worker_status));
-    criterion.bench_function("build/file_request", |b| b.iter(build_file_request));
+    group.bench_function("build/worker_request", |b| b.iter(build_worker_request));
+    group.bench_function("build/worker_status", |b| b.iter(build_worker_status));
+    group.bench_function("build/file_request", |b| b.iter(build_file_request));
     let frame = a_frame(Kind::WorkerRequest);
-    criterion.bench_function("copy/worker_request", |b| {
+    group.bench_function("copy/worker_request", |b| {
         b.iter_batched(|| (), |()| black_box(frame.clone()), BatchSize::SmallInput)
     });
+
+    group.finish();
     criterion.final_summary();
 }

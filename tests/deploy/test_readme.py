@@ -12,10 +12,10 @@ from site_of_test import run
 pytestmark = pytest.mark.packages
 
 
-def test_the_benchmark_of_the_readme_runs():
-    """It is built and run once, without its measurements."""
+def test_the_benchmark_of_the_readme_reports_throughput():
     (line,) = re.findall(r"^cargo bench[^#\n]*", (REPOSITORY / "README.md").read_text(), re.M)
-    run("sh", "-c", f"{line} -- --test", cwd=REPOSITORY)
+    printed = run("sh", "-c", f"{line} --quick", cwd=REPOSITORY)
+    assert re.search(r"parse/worker_request\s+time:.*\s+thrpt:.*elem/s", printed), printed
 
 
 def test_the_demo_of_the_readme_runs():
@@ -40,11 +40,20 @@ def test_the_roles_of_the_readme_work(site):
     roles = tutorial.readme_block("zg-master")
 
     lines = [line for line in roles.splitlines() if not line.startswith("cargo")]
-    user.start("roles", f"bash -e <<'END'\n{chr(10).join(lines)}\necho done; wait\nEND")
+    lines.append('echo "cluster: $ZG_CLUSTER"; echo done; wait')
+    checkout = set(user.home.iterdir())
+    user.start("roles", f"bash -e <<'END'\n{chr(10).join(lines)}\nEND")
     until("the last command has run", lambda: "\ndone\n" in user.log("roles"), 60)
-    assert "north.csv" in user.log("roles"), user.log("roles")
-    user.variables["ZG_CLUSTER"] = str(user.home / "c")
+
+    log = user.log("roles")
+    mounted = re.findall(r"^/run/ziggurat/.*/(.*)", log, re.M)
+    assert sorted(mounted) == ["north.csv", "south.csv", "west.csv"], log
+    assert not [path for path in set(user.home.iterdir()) - checkout if path.name[0] != "."]
+
+    user.variables["ZG_CLUSTER"] = re.search(r"^cluster: (.*)", log, re.M)[1]
     until("it is a cluster of phase 3", lambda: len(user.nodes()) == 8)
+    names = sorted(node["name"] for node in user.nodes())
+    assert names == ["lb1", "lb2", "m1", "m2", "m3", "s1", "s2", "w1"]
 
     # No descriptor of libzmq would be inherited by a child process.
     for node in user.nodes():
