@@ -60,6 +60,7 @@ const FOR_CI: &[Software] = &[
     program("strace", "strace"),
     // Clients of the REST API.
     program("curl", "curl"),
+    program("jq", "jq"),
     program("openssl", "openssl"),
     // A terminal, and an editor to run in it.
     program("tmux", "tmux"),
