@@ -249,7 +249,7 @@ def test_a_resumed_job_warns_of_a_program_that_it_cannot_search(ann):
     options = "--input job:maker -- sh maker/made.sh"
     ann.ok(f"zg run --param a=y {options}")
 
-    ann.notes(f"zg run --resume --param a=x,y {options}", "another $ZG_CHUNK.", "another job")
+    ann.notes(f"zg run --resume --param a=x,y {options}", "a different $ZG_CHUNK.", "another job")
 
 
 @pytest.mark.slow
