@@ -181,7 +181,7 @@ def test_keys_reach_only_transfers_and_a_refusal_comes_before_the_work(ann, stor
     line = "zg run --each-row s3://lab/sheet.csv --input {x} --stdin s3://lab/in/a"
     printed = ann.ok(f"{line} --shell 'cat - {{x}}/a; env; cat /proc/*/environ; true'")
     assert printed.startswith("1\n1\n") and SECRET not in printed
-    assert SECRET not in ann.ok("zg job info last; zg secret list; zg store list")
+    assert SECRET not in ann.ok("zg --json job info last; zg secret list; zg store list")
 
     ann.ok("zg store remove s3://lab")
     ann.fails("AWS_PROFILE=lab zg run --input s3://lab/in -- true", "zg store add s3://lab")

@@ -319,10 +319,7 @@ fn the_definition_of_a_job_is_shown_and_can_be_submitted_again() {
 
     let text = dev.zg(&["job", "info", &job]).text();
     for word in ["A=b c", "exit=7", "90s", "64.0 MiB", "0.5"] {
-        assert!(
-            text.contains(word) || text.contains(&word.replace("A=", "{\"A\":\"")),
-            "{word}: {text}"
-        );
+        assert!(text.contains(word), "{word}: {text}");
     }
 
     dev.write("job.json", dev.job(&job)["spec"].to_string());

@@ -126,9 +126,9 @@ mod soak {
                 "bad",
                 "chunk 3 (3) failed",
                 "11 of 12 chunks",
-                "longest:",
-                "peak memory:",
-                "next: zg job logs",
+                "peak memory",
+                "1 x `bad`",
+                "--resume",
             ] {
                 terminal.expect(text);
             }

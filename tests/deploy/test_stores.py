@@ -179,7 +179,9 @@ def test_a_store_holds_inputs_and_results(site, store_class):
     outages(ann, store, local)
     refusals(ann, store, local)
 
-    assert SECRET not in ann.ok("zg job list --all; zg job info last; zg secret list; zg events")
+    assert SECRET not in ann.ok(
+        "zg job list --all; zg --json job info last; zg secret list; zg events"
+    )
     ann.fails(f"grep -rqs {SECRET} $ZG_CLUSTER --devices=skip")
 
 

@@ -135,7 +135,7 @@ def test_a_conda_environment(ann):
 
     ann.ok(f"mkdir {prefix}/pkgs; echo cached > {prefix}/pkgs/a")
     ann.ok(f"PATH={prefix}/bin:$PATH zg run -- python job.py")
-    assert "pkgs" not in ann.ok("zg job info last | grep -v '^env'")
+    assert not any("pkgs" in place["path"] for place in ann.json("job info last", "job")["sent"])
 
 
 def test_an_environment_that_a_job_has_built(ann):

@@ -519,10 +519,13 @@ fn reason_of_nodes(
     (storage.peek().is_some() && storage.all(is_lost)).then(|| WaitReason::new("resources", text))
 }
 
+/// The reason of a job that nothing keeps from starting.
+pub const ABOUT_TO_START: &str = "it is about to start";
+
 /// Puts the answer of the primary load balancer into words.
 fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle) -> WaitReason {
     match obstacle {
-        Obstacle::None => WaitReason::new("priority", "it will start in a moment"),
+        Obstacle::None => WaitReason::new("priority", ABOUT_TO_START),
         Obstacle::TakeOver => WaitReason::new(
             "unknown",
             "a load balancer is taking over, which takes some seconds",

@@ -320,6 +320,9 @@ pub trait Notes {
     /// Takes a line about a likely mistake, which is always shown.
     fn warn(&self, line: &str);
 
+    /// Takes the step that is in progress. A terminal shows it until the next line replaces it.
+    fn status(&self, line: &str);
+
     /// True if a person reads the notes as they arrive.
     fn is_watched(&self) -> bool;
 

@@ -46,6 +46,8 @@ impl Notes for Program {
         self.send(WARNING, 0, line.trim_start_matches("zg: ").as_bytes());
     }
 
+    fn status(&self, _: &str) {}
+
     fn is_watched(&self) -> bool {
         false
     }

@@ -297,9 +297,7 @@ fn run(
     request.idempotency_key = None;
     let draft = connection.draft(&request, &mut Referents::default())?;
     let Submitted { job, number, .. } = connection.submit(&draft)?;
-    if notes.is_watched() {
-        notes.note(&format!("zg: job {number} runs to {what}"));
-    }
+    notes.status(&format!("running job {number} to {what}"));
 
     let mut errors = OutageNotes {
         notes,

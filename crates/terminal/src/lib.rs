@@ -4,3 +4,5 @@
 pub mod context;
 pub mod job;
 pub mod output;
+pub mod status_line;
+mod table;

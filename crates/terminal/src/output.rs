@@ -13,6 +13,9 @@ use node::Clock;
 use serde_json::{Value, json};
 use wire::{Duration, WallTime};
 
+use crate::status_line;
+use crate::table::{Layout, title};
+
 /// The output options of this process.
 pub struct Output {
     json: bool,
@@ -67,14 +70,13 @@ impl Output {
             };
 
         let mut before = None;
-        let mut is_shown = false;
         Some(Box::new(move |done, total| {
             // Bytes that an earlier attempt transferred do not count towards the rate.
             let before = *before.get_or_insert(done);
             let is_whole = total == Some(done);
-            if is_whole && std::mem::take(&mut is_shown) {
-                eprint("\r\x1b[K");
-            } else if !is_whole && clock.now() >= next {
+            if is_whole {
+                status_line::erase();
+            } else if clock.now() >= next {
                 let text = progress_text(
                     done,
                     total,
@@ -83,11 +85,10 @@ impl Output {
                     is_terminal,
                 );
                 if is_terminal {
-                    eprint(&format!("\r\x1b[K{text}"));
+                    status_line::show(&text);
                 } else {
                     eprint(&format!("zg: {text}\n"));
                 }
-                is_shown = is_terminal;
                 next = clock.now() + interval;
             }
         }))
@@ -149,115 +150,60 @@ impl Output {
         }
     }
 
-    /// Like `table`, but fits a terminal: the `expendable` columns are dropped in this order until
-    /// the last column has some room, and long cells are cut.
-    pub fn fitted_table(
+    /// Formats a table that fits the terminal, if standard output is one. Columns whose header starts
+    /// with `>` are numbers, and are right-aligned. The column `STATE` is colored.
+    pub fn table(&self, headers: &[&str], rows: &[Vec<String>]) -> String {
+        self.table_with_expendable(headers, rows, &[])
+    }
+
+    /// Like `table`. A narrow terminal first loses the `expendable` columns, in this order.
+    pub fn table_with_expendable(
         &self,
         headers: &[&str],
         rows: &[Vec<String>],
         expendable: &[&str],
     ) -> String {
-        match columns_of(std::io::stdout()) {
-            Some(width) => self.table_within(width, headers.to_vec(), rows.to_vec(), expendable),
-            None => self.table(headers, rows),
-        }
+        let layout = match columns_of(std::io::stdout()) {
+            Some(width) => Layout::within(width, headers, rows, expendable),
+            None => Layout::full(headers, rows),
+        };
+        self.format_table(&layout, headers, rows)
     }
 
-    fn table_within(
-        &self,
-        width: usize,
-        mut headers: Vec<&str>,
-        mut rows: Vec<Vec<String>>,
-        expendable: &[&str],
-    ) -> String {
-        const CELL_WIDTH: usize = 24;
-        let mut expendable = expendable.iter();
-        let room = loop {
-            let title = |column: usize| headers[column].trim_start_matches('>');
-            let width_of = |column: usize| {
-                let cells = rows.iter().map(|row| row[column].chars().count());
-                cells
-                    .max()
-                    .unwrap_or(0)
-                    .min(CELL_WIDTH)
-                    .max(title(column).len())
-            };
-            let last = headers.len() - 1;
-            let room = width.saturating_sub((0..last).map(|column| width_of(column) + 2).sum());
-
-            let is_empty =
-                |column: &usize| !rows.is_empty() && rows.iter().all(|row| row[*column].is_empty());
-            let mut next =
-                || expendable.find_map(|name| (0..=last).find(|column| title(*column) == *name));
-            let Some(column) = (room < width_of(last))
-                .then(|| (0..last).find(is_empty).or_else(&mut next))
-                .flatten()
-            else {
-                break room;
-            };
-            headers.remove(column);
-            for row in &mut rows {
-                drop(row.remove(column));
-            }
-        };
-
-        for row in &mut rows {
-            for (column, cell) in row.iter_mut().enumerate() {
-                let width = if column + 1 == headers.len() {
-                    room.max(2)
-                } else {
-                    CELL_WIDTH
-                };
-                if cell.chars().count() > width {
-                    *cell = cell.chars().take(width - 1).chain(['…']).collect();
-                }
-            }
-        }
-        self.table(&headers, &rows)
-    }
-
-    /// Formats a table. Columns whose header starts with `>` are right-aligned; the column `STATE`
-    /// is colored.
-    pub fn table(&self, headers: &[&str], rows: &[Vec<String>]) -> String {
-        let titles: Vec<&str> = headers
-            .iter()
-            .map(|header| header.trim_start_matches('>'))
-            .collect();
-        let width = |column: usize| {
-            let cells = rows.iter().map(|row| row[column].chars().count());
-            cells
-                .chain([titles[column].chars().count()])
-                .max()
-                .unwrap_or(0)
-        };
-        let widths: Vec<usize> = (0..headers.len()).map(width).collect();
+    fn format_table(&self, layout: &Layout, headers: &[&str], rows: &[Vec<String>]) -> String {
+        let titles: Vec<String> = headers.iter().map(|it| title(it).to_owned()).collect();
 
         let mut text = String::new();
-        let mut line = |cells: &[String], is_title: bool| {
-            let cells = cells.iter().map(|cell| printable(cell.as_bytes()));
-            let padded = cells
-                .enumerate()
-                .map(|(column, cell)| match headers[column] {
-                    "STATE" if !is_title => self.state(&cell, widths[column]),
-                    header if header.starts_with('>') => format!("{cell:>0$}", widths[column]),
-                    _ => format!("{cell:<0$}", widths[column]),
+        for row in [&titles].into_iter().chain(rows) {
+            let mut cells = Vec::new();
+            for column in &layout.columns {
+                let width = column.width;
+                let cell = printable(shortened(&row[column.position], width).as_bytes());
+                cells.push(match headers[column.position] {
+                    "STATE" => self.state(&cell, width),
+                    header if header.starts_with('>') => format!("{cell:>width$}"),
+                    _ => format!("{cell:<width$}"),
                 });
-            text += padded.collect::<Vec<_>>().join("  ").trim_end();
+            }
+            text += cells.join("  ").trim_end();
             text.push('\n');
-        };
+        }
 
-        line(
-            &titles
-                .iter()
-                .map(|title| (*title).to_owned())
-                .collect::<Vec<_>>(),
-            true,
-        );
-        for row in rows {
-            line(row, false);
+        if !layout.omitted.is_empty() {
+            let omitted = Vec::from_iter(layout.omitted.iter().map(|at| title(headers[*at])));
+            let omitted = printable(omitted.join(", ").as_bytes());
+            text += &format!("(also {omitted}; to see all columns, add: | cat)\n");
         }
         text
     }
+}
+
+/// Cuts a text to `width` characters. If it was longer, it ends in an ellipsis.
+pub fn shortened(text: &str, width: usize) -> String {
+    if text.chars().count() <= width {
+        return text.to_owned();
+    }
+    text.chars().take(width - 1).chain(['…']).collect()
 }
 
 impl Notes for Output {
@@ -267,6 +213,12 @@ impl Notes for Output {
 
     fn warn(&self, line: &str) {
         eprint(&format!("{line}\n"));
+    }
+
+    fn status(&self, line: &str) {
+        if self.is_watched() {
+            status_line::show(&printable(line.as_bytes()));
+        }
     }
 
     fn is_watched(&self) -> bool {
@@ -338,6 +290,7 @@ static PRINT_FAILED: AtomicBool = AtomicBool::new(false);
 
 /// Prints a line on standard output. An error is reported, and `zg` then exits with 1.
 pub fn print(text: &str) {
+    status_line::erase();
     let mut stdout = std::io::stdout().lock();
     let Err(error) = writeln!(stdout, "{text}").and_then(|()| stdout.flush()) else {
         return;
@@ -357,10 +310,7 @@ pub fn has_print_failed() -> bool {
 
 /// Writes to standard error. Errors are ignored: they must not stop the command.
 pub fn eprint(text: &str) {
-    let mut stderr = std::io::stderr().lock();
-    let _ = stderr
-        .write_all(text.as_bytes())
-        .and_then(|()| stderr.flush());
+    status_line::print_message(text);
 }
 
 /// Formats a time in the time zone of this machine or of `$TZ`. A zero time becomes `-`.
@@ -411,16 +361,35 @@ mod tests {
             .map(String::from)
             .to_vec(),
         ];
-        let within = |width| {
-            Output::new(false, false, true).table_within(
-                width,
-                vec!["J", "NAME", "AT", "COMMAND"],
-                rows.clone(),
-                &["AT"],
-            )
-        };
-        assert_eq!(within(30), "J  COMMAND\n7  python train.py --epochs 1…\n");
-        assert!(within(80).ends_with("2026-12-26 10:00:00  python train.py --epochs 100\n"));
+        let headers = ["J", "NAME", "AT", "COMMAND"];
+        assert_eq!(
+            table_within(30, &headers, &rows, &["AT"]),
+            "J  COMMAND\n7  python train.py --epochs 1…\n"
+        );
+        assert!(
+            table_within(80, &headers, &rows, &["AT"])
+                .ends_with("2026-12-26 10:00:00  python train.py --epochs 100\n")
+        );
+    }
+
+    #[test]
+    fn numbers_and_the_first_column_are_never_cut_and_omitted_columns_are_named() {
+        let key = "k".repeat(40);
+        let rows = [vec![key.clone(), "1.2345678901234567890123456e-05".into()]];
+        assert_eq!(
+            table_within(70, &["KEY", ">LOSS"], &rows, &[]),
+            format!("KEY\n{key}\n(also LOSS; to see all columns, add: | cat)\n")
+        );
+    }
+
+    fn table_within(
+        width: usize,
+        headers: &[&str],
+        rows: &[Vec<String>],
+        expendable: &[&str],
+    ) -> String {
+        let layout = Layout::within(width, headers, rows, expendable);
+        Output::new(false, false, true).format_table(&layout, headers, rows)
     }
 
     #[test]

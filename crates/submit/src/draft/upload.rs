@@ -163,12 +163,8 @@ impl DraftBuilder<'_> {
             .zip(self.connection.upload_each(&files)?)
             .filter(|(_, is_new)| *is_new)
         {
-            notes.note(&format!(
-                "stored {} ({}) as {}",
-                path.display(),
-                size_text(staged.length),
-                staged.file
-            ));
+            let size = size_text(staged.length);
+            notes.status(&format!("uploaded {} ({size})", path.display()));
         }
 
         self.upload_trees()?;
@@ -215,9 +211,8 @@ impl DraftBuilder<'_> {
             }
         }
 
-        // A script may read the program's standard error.
-        if !sent.is_empty() && self.notes.is_watched() {
-            self.notes.note(&format!("zg: sent {}", sent.join(", ")));
+        if !sent.is_empty() {
+            self.notes.status(&format!("uploaded {}", sent.join(", ")));
         }
         Ok(())
     }

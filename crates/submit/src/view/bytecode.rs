@@ -46,12 +46,15 @@ pub(super) fn compile(
         find_modules(&library, &ending, &mut modules);
         let count = modules.len();
         if count > 0 {
-            notes.note(&format!(
-                "zg: compiling {count} Python modules in {shown}, so that chunks need not"
-            ));
+            let step = format!("compiling {count} Python modules in {shown}");
+            if notes.is_watched() {
+                notes.status(&step);
+            } else {
+                notes.note(&format!("zg: {step}"));
+            }
             if let Err(error) = run(&python, &library, &modules) {
                 notes.note(&format!(
-                    "zg: cannot compile them, so chunks will start slower: {error}"
+                    "zg: cannot compile the Python modules in {shown}, so chunks will start slower: {error}"
                 ));
             }
         }

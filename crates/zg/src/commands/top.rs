@@ -9,7 +9,7 @@ use std::time::Duration as StdDuration;
 use client::escape::printable;
 use client::quantity::{cpus_text, size_text};
 use client::shape;
-use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use serde_json::json;
@@ -36,11 +36,9 @@ pub fn execute(context: &Context) -> CommandResult {
     let is_live = !output.is_json() && io::stdout().is_terminal();
     let keys = is_live.then(Keyboard::open);
 
-    let screen = MultiProgress::with_draw_target(ProgressDrawTarget::stdout());
-    let tables = screen.add(
-        ProgressBar::no_length()
-            .with_style(ProgressStyle::with_template("{msg}").expect("it is valid")),
-    );
+    let style = ProgressStyle::with_template("{msg}").expect("it is valid");
+    let screen =
+        ProgressBar::with_draw_target(None, ProgressDrawTarget::stdout()).with_style(style);
     let mut bars: BTreeMap<u64, JobBar> = BTreeMap::new();
 
     loop {
@@ -80,24 +78,16 @@ pub fn execute(context: &Context) -> CommandResult {
         let lines = text
             .lines()
             .take(usize::from(rows).saturating_sub(jobs.len() + 3));
-        tables.set_message(
-            lines
-                .map(|line| cut(line, columns.into()) + "\n")
-                .collect::<String>()
-                + "press q to quit",
-        );
-
+        let mut shown: String = lines.map(|line| cut(line, columns.into()) + "\n").collect();
         for job in &jobs {
-            let new = || {
-                let bar = JobBar::new(ProgressDrawTarget::hidden());
-                screen.add(bar.bar.clone());
-                bar
-            };
-            bars.entry(job.number).or_insert_with(new).update(job, now);
+            let bar = bars.entry(job.number).or_default();
+            shown += bar.update(job, now, columns.into());
+            shown.push('\n');
         }
+        screen.set_message(shown + "press q to quit");
 
         if keys.wants_to_quit(INTERVAL) {
-            tables.finish_and_clear();
+            screen.finish_and_clear();
             return Ok(0);
         }
     }
@@ -195,7 +185,7 @@ fn text(
     let (last, first) = LIST_HEADERS.split_last().expect("the list has columns");
     let headers = [first, &[">CPUS USED/ASKED", ">MEMORY USED/ASKED", last]].concat();
     text + "\n"
-        + &output.fitted_table(
+        + &output.table_with_expendable(
             &headers,
             &jobs.iter().map(|job| job_row(job, now)).collect::<Vec<_>>(),
             LIST_EXPENDABLE,

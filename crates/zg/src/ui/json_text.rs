@@ -18,7 +18,13 @@ pub fn line(value: &Value) -> String {
         Value::Null => "-".to_owned(),
         Value::Array(items) => items.iter().map(line).collect::<Vec<_>>().join(", "),
         Value::String(text) => printable(text.as_bytes()),
-        Value::Bool(_) | Value::Number(_) | Value::Object(_) => value.to_string(),
+        Value::Object(members) => {
+            let pair = |(name, value): (&String, _)| {
+                format!("{}={}", printable(name.as_bytes()), line(value))
+            };
+            Vec::from_iter(members.iter().map(pair)).join(" ")
+        }
+        Value::Bool(_) | Value::Number(_) => value.to_string(),
     }
 }
 

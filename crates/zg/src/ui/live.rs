@@ -11,6 +11,7 @@ use std::time::Duration;
 use client::{
     Connection, FollowedOutput, Follower, LiveEvent, OutputCursor, ReadError, ReadOutcome, Streams,
 };
+use terminal::status_line::ProgramOutput;
 use wire::record::ChunkRecord;
 use wire::{JobId, OutputStream};
 
@@ -72,7 +73,10 @@ impl LiveOutput {
         state.error.take().map_or(Ok(()), Err)?;
 
         let number = state.number;
-        let targets: [&mut dyn Write; 2] = [&mut io::stdout(), &mut io::stderr()];
+        let targets: [&mut dyn Write; 2] = [
+            &mut ProgramOutput::new(io::stdout()),
+            &mut ProgramOutput::new(io::stderr()),
+        ];
         for ((cursor, label), to) in state.outputs.iter_mut().zip(targets) {
             loop {
                 let outcome =
@@ -110,7 +114,10 @@ fn follow(mut follower: Follower, state: &Mutex<LiveState>) {
 
 impl LiveState {
     fn print(&mut self, follower: &mut Follower, event: LiveEvent) -> Result<(), ReadError> {
-        let mut targets: [&mut dyn Write; 2] = [&mut io::stdout(), &mut io::stderr()];
+        let mut targets: [&mut dyn Write; 2] = [
+            &mut ProgramOutput::new(io::stdout()),
+            &mut ProgramOutput::new(io::stderr()),
+        ];
         let [(output, output_label), (error, error_label)] = &mut self.outputs;
         let [to_output, to_error] = &mut targets;
 

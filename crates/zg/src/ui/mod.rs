@@ -1,6 +1,7 @@
 //! What several commands share for printing.
 
 pub mod accounts;
+pub mod advice;
 pub mod ids;
 pub mod jobs;
 pub mod json_text;

@@ -4,7 +4,7 @@
 //! output of each is printed when that chunk ends.
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 
 use clap::Args;
 use client::reason::logged_reason;
@@ -13,20 +13,19 @@ use client::request::COMMON;
 use client::{
     ClientError, Connection, JobDraft, LoadedTable, ReadError, ReadList, Streams, Submitted,
 };
+use rustix::fs::{FileType, fstat};
 use submit::command;
 use terminal::job::wait_failure;
 use terminal::output::{Output, eprint};
+use terminal::status_line::{self, ProgramOutput};
 use wire::record::ChunkRecord;
-use wire::{
-    ArraySpec, Cause, ChunkRange, ChunkSet, ChunkState, Duration, FileAddress, Instant, JobId,
-    NodeId,
-};
+use wire::{ArraySpec, Cause, ChunkRange, ChunkSet, ChunkState, Duration, Instant, JobId, NodeId};
 
 use super::label::LineLabel;
 use super::live::LiveOutput;
 use super::progress::{self, JobBar, JobSummary};
 use super::screen::TerminalMode;
-use super::{sandbox, wait};
+use super::{advice, sandbox, wait};
 
 /// Number of chunk records in one request.
 const CHUNKS_PER_REQUEST: u32 = 1_000;
@@ -61,13 +60,11 @@ pub struct Printer<'a> {
     /// If set, `print_while` returns at this time, and calls `goes_on` more often.
     pub deadline: Option<Instant>,
     output: &'a Output,
-    pub table: LoadedTable,
+    table: LoadedTable,
     options: PrintOptions,
     /// The chunks that have ended, but wait for those before them.
     held: ChunkSet,
     bar: Option<JobBar>,
-    /// False if the last byte that was printed is not a newline.
-    is_at_line_start: bool,
     has_shown_failure: bool,
     hold: wait::HoldNotice,
     pub summary: JobSummary,
@@ -79,6 +76,8 @@ pub struct Printer<'a> {
     expects_sandbox: bool,
     /// True if it should see the user's home.
     expects_home: bool,
+    /// True if the job's project directory is at another path on a worker without a sandbox.
+    is_movable: bool,
     /// The workers whose lack of either was looked for.
     noted_workers: BTreeSet<NodeId>,
     /// Why the first unsuccessful chunk did not finish.
@@ -101,6 +100,9 @@ impl<'a> Printer<'a> {
         options: PrintOptions,
     ) -> Result<Self, ClientError> {
         let chunk_count = draft.chunk_count()?;
+        let has_bar = chunk_count > 1 && progress::is_shown(output) && !is_stdout_piped();
+        status_line::erase();
+
         let live = (chunk_count == 1).then(|| {
             let number = draft.spec.array.number(0);
             let label = || LineLabel::new(options.label.then_some(&table), number);
@@ -112,6 +114,7 @@ impl<'a> Printer<'a> {
             has_unsent_program: command::is_unsent(&draft.spec.project),
             expects_sandbox: sandbox::is_promised(&draft.spec),
             expects_home: sandbox::has_home(&draft.spec),
+            is_movable: sandbox::is_movable(&draft.spec),
             noted_workers: BTreeSet::new(),
             connection,
             submitted,
@@ -124,8 +127,7 @@ impl<'a> Printer<'a> {
             table,
             options,
             held: ChunkSet::new(),
-            bar: JobBar::on_terminal(output).filter(|_| chunk_count > 1),
-            is_at_line_start: true,
+            bar: has_bar.then(JobBar::default),
             has_shown_failure: false,
             hold: wait::HoldNotice::default(),
             summary: JobSummary::default(),
@@ -156,7 +158,7 @@ impl<'a> Printer<'a> {
                 .as_mut()
                 .filter(|_| self.connection.clock().now() >= draw_at)
             {
-                bar.update(
+                bar.show(
                     &self.connection.job_by_id(self.submitted.job)?,
                     self.connection.clock().now(),
                 );
@@ -189,7 +191,7 @@ impl<'a> Printer<'a> {
             self.live.as_ref().map_or(Ok(()), LiveOutput::check)?;
         }
 
-        self.bar = None;
+        status_line::erase();
         Ok(())
     }
 
@@ -218,37 +220,19 @@ impl<'a> Printer<'a> {
 
     /// Prints the chunks of these ranges that have ended and are not printed yet, above the bar.
     fn print_ended(&mut self, ranges: &[ChunkRange]) -> Result<(), ReadError> {
-        let bar = self
-            .bar
-            .as_ref()
-            .filter(|_| !ranges.is_empty())
-            .map(|bar| bar.bar.clone());
-        let mut print = || {
-            self.print_ranges(ranges)?;
+        self.print_ranges(ranges)?;
 
-            let first = self.unprinted.first();
-            let ready = self
-                .held
-                .ranges()
-                .next()
-                .filter(|ready| Some(ready.first) == first);
-            if let Some(ready) = ready {
-                self.held.remove(ready);
-                self.print_ranges(&[ready])?;
-            }
-
-            // The bar would overwrite an incomplete line.
-            if self.bar.is_some() && !std::mem::replace(&mut self.is_at_line_start, true) {
-                eprint("\n");
-            }
-            Ok(())
-        };
-
-        if let Some(bar) = bar {
-            bar.suspend(print)
-        } else {
-            print()
+        let first = self.unprinted.first();
+        let ready = self.held.ranges().next();
+        if let Some(ready) = ready.filter(|ready| Some(ready.first) == first) {
+            self.held.remove(ready);
+            self.print_ranges(&[ready])?;
         }
+
+        if let Some(bar) = &self.bar {
+            bar.redraw();
+        }
+        Ok(())
     }
 
     fn print_ranges(&mut self, ranges: &[ChunkRange]) -> Result<(), ReadError> {
@@ -311,30 +295,17 @@ impl<'a> Printer<'a> {
         if let Some(live) = &self.live {
             live.finish(self.connection, chunk)?;
         } else if let Some(bundle) = chunk.result.as_ref().and_then(|result| result.bundle) {
-            let mut print = |address: Option<FileAddress>, to: &mut dyn Write, is_shown: bool| {
-                let Some(address) = address else {
-                    return Ok(());
-                };
+            let streams: [(_, &mut dyn Write); 2] = [
+                (bundle.stdout(), &mut ProgramOutput::new(io::stdout())),
+                (bundle.stderr(), &mut ProgramOutput::new(io::stderr())),
+            ];
+            for (address, to) in streams {
+                let Some(address) = address else { continue };
                 let mut label = LineLabel::new(self.options.label.then_some(&self.table), number);
-                let mut to = LineEnd {
-                    to,
-                    is_at_line_start: None,
-                };
                 self.connection
-                    .read_piece(list, address, &mut label.writer(&mut to))?;
-                label.finish(&mut to).map_err(ReadError::Output)?;
-                self.is_at_line_start = to
-                    .is_at_line_start
-                    .filter(|_| is_shown)
-                    .unwrap_or(self.is_at_line_start);
-                Ok::<(), ReadError>(())
-            };
-            print(
-                bundle.stdout(),
-                &mut io::stdout().lock(),
-                self.bar.is_some() && io::stdout().is_terminal(),
-            )?;
-            print(bundle.stderr(), &mut io::stderr().lock(), true)?;
+                    .read_piece(list, address, &mut label.writer(to))?;
+                label.finish(to).map_err(ReadError::Output)?;
+            }
         }
 
         self.note_missing_sandbox(chunk);
@@ -385,8 +356,14 @@ impl<'a> Printer<'a> {
             && let Some(worker) = sandbox::worker_without(chunk)
             && self.noted_workers.insert(worker)
         {
-            let line = sandbox::line(self.connection, worker);
-            self.output.note(&format!("zg: {line}"));
+            let missing = sandbox::MissingSandbox::of(self.connection, worker, self.is_movable);
+            let line = missing.line();
+            if advice::is_new(&self.connection.cluster().dir, &line) {
+                self.output.note(&format!("zg: {line}"));
+            } else if self.is_movable {
+                // The other path can change results, so only the advice is left out.
+                self.output.note(&format!("zg: {}", missing.effect));
+            }
         }
 
         if self.expects_home
@@ -401,26 +378,9 @@ impl<'a> Printer<'a> {
     }
 }
 
-/// Notes whether the output ends with a newline.
-struct LineEnd<'a> {
-    to: &'a mut dyn Write,
-    /// `None` until something is written.
-    is_at_line_start: Option<bool>,
-}
-
-impl Write for LineEnd<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = self.to.write(bytes)?;
-        self.is_at_line_start = bytes[..count]
-            .last()
-            .map(|last| *last == b'\n')
-            .or(self.is_at_line_start);
-        Ok(count)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.to.flush()
-    }
+/// True if another program reads the output. What that prints would run into a progress bar.
+fn is_stdout_piped() -> bool {
+    fstat(io::stdout()).is_ok_and(|status| FileType::from_raw_mode(status.st_mode).is_fifo())
 }
 
 /// Cancels the jobs of submission `number` if the user pressed Ctrl-C or closed the output. After

@@ -2,70 +2,67 @@
 //! first failure at once, and a summary at its end. The bar and the summary appear only on a
 //! terminal, because a script may read the streams.
 
-use std::io;
 use std::path::Path;
 
 use client::escape::{printable, quoted};
 use client::quantity::{age_text, size_text};
 use client::report::Notes;
 use client::{Connection, LoadedTable, reason};
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
-use terminal::output::{Output, columns_of};
+use terminal::output::Output;
+use terminal::status_line;
 use wire::record::{ChunkCounts, ChunkRecord, JobRecord};
-use wire::{Cause, ChunkState, Instant, OutputStream};
+use wire::{Cause, ChunkState, Instant, JobState, OutputStream};
 
 /// Number of the last lines of a failed chunk that are shown.
 const FAILURE_LINES_MAX: usize = 12;
 /// The columns that the bar itself gets at least.
 const BAR_WIDTH_MIN: usize = 8;
+/// The columns that the bar itself gets at most.
+const BAR_WIDTH_MAX: usize = 30;
+/// Number of failure groups in a summary.
+const GROUPS_MAX: usize = 3;
+/// The records of a job with more chunks are not read for its summary.
+pub const SUMMARIZED_MAX: u64 = 2_000_000;
 
 /// True if bars and summaries are shown.
 pub fn is_shown(output: &Output) -> bool {
     Notes::is_watched(output)
 }
 
-/// The bar of one job. It disappears when it is dropped.
+/// The progress bar of one job.
+#[derive(Default)]
 pub struct JobBar {
-    pub bar: ProgressBar,
     /// The time of the first update, and the chunks that had ended by then.
     first: Option<(Instant, u64)>,
+    /// The text of the last update.
+    line: String,
 }
 
 impl JobBar {
-    pub fn new(target: ProgressDrawTarget) -> Self {
-        let style = ProgressStyle::with_template("{prefix} {wide_bar} {msg}")
-            .expect("the template is valid");
-        let bar =
-            ProgressBar::with_draw_target(None, target).with_style(style.progress_chars("#-"));
-        Self {
-            bar: bar.with_finish(ProgressFinish::AndClear),
-            first: None,
-        }
+    /// Updates the bar, and shows it in the status line.
+    pub fn show(&mut self, job: &JobRecord, now: Instant) {
+        status_line::show(self.update(job, now, status_line::width()));
     }
 
-    /// A bar on standard error, if it is shown.
-    pub fn on_terminal(output: &Output) -> Option<Self> {
-        is_shown(output).then(|| Self::new(ProgressDrawTarget::stderr()))
+    /// Shows the bar again, after other output has erased it.
+    pub fn redraw(&self) {
+        status_line::show(&self.line);
     }
 
-    pub fn update(&mut self, job: &JobRecord, now: Instant) {
-        let (since, before) = *self.first.get_or_insert((now, job.counts.ended()));
-        let rate = job.counts.ended().saturating_sub(before) as f64
-            / now.since(since).as_secs_f64().max(0.001);
+    /// Returns the bar as a line of at most `width` characters.
+    pub fn update(&mut self, job: &JobRecord, now: Instant, width: usize) -> &str {
+        let ended = job.counts.ended();
+        let (since, before) = *self.first.get_or_insert((now, ended));
+        let rate = ended.saturating_sub(before) as f64 / now.since(since).as_secs_f64().max(0.001);
+
         let prefix = format!("job {}", job.number);
-        let width = columns_of(io::stderr())
-            .or(columns_of(io::stdout()))
-            .unwrap_or(80);
-        let message = status_text(
-            &job.counts,
-            rate,
-            width.saturating_sub(prefix.len() + 2 + BAR_WIDTH_MIN),
-        );
-        self.bar.set_length(job.counts.total());
-        self.bar.set_position(job.counts.ended());
-        self.bar.set_prefix(prefix);
-        self.bar.set_message(message);
-        self.bar.force_draw();
+        let rest = width.saturating_sub(prefix.len() + 2);
+        let bar_width = (rest / 3).clamp(BAR_WIDTH_MIN, BAR_WIDTH_MAX);
+        let counts = status_text(&job.counts, rate, rest.saturating_sub(bar_width));
+
+        let filled = "#".repeat((ended * bar_width as u64 / job.counts.total().max(1)) as usize);
+        self.line = format!("{prefix} {filled:-<bar_width$} {counts}");
+        &self.line
     }
 }
 
@@ -146,85 +143,81 @@ pub fn show_failure(connection: &mut Connection, output: &Output, name: &str, ch
     }
 }
 
-/// What the chunks of a job have used and left.
+/// The facts about a job's chunks that its summary needs.
 #[derive(Default)]
 pub struct JobSummary {
-    /// The run time in microseconds and the index of the longest chunk.
-    longest: Option<(u64, u32)>,
     memory_kib_max: u64,
     has_files: bool,
-    first_failed: Option<u32>,
 }
 
 impl JobSummary {
     pub fn add(&mut self, chunk: &ChunkRecord) {
-        if chunk.state == ChunkState::Failed {
-            self.first_failed.get_or_insert(chunk.chunk);
-        }
         let Some(result) = chunk.result else { return };
-        self.longest = self.longest.max(Some((result.duration_us, chunk.chunk)));
         self.memory_kib_max = self.memory_kib_max.max(result.max_rss_kib);
         self.has_files |= chunk.state == ChunkState::Finished
             && result.bundle.is_some_and(|bundle| bundle.has_outputs());
     }
 
-    /// Prints the summary of a job that has ended. `fetched` is the directory to which its results
-    /// are copied.
+    /// Prints the summary of a job that has ended: one line, and the failures of an array.
+    /// `fetched` is the directory or URL to which its results were copied.
     pub fn print(
         &self,
+        connection: &mut Connection,
         output: &Output,
         job: &JobRecord,
-        table: &LoadedTable,
         fetched: Option<&Path>,
     ) {
-        let number = job.number;
-        let counts = &job.counts;
-        let time = age_text(
-            job.finished_at
-                .unwrap_or_default()
-                .0
-                .saturating_sub(job.submitted_at.0)
-                / 1_000,
-        );
-        let chunks = if counts.total() > 1 {
-            format!(
-                ": {} of {} chunks finished",
-                counts.finished,
-                counts.total()
-            )
-        } else {
-            String::new()
-        };
-        output.note(&format!("job {number} {} after {time}{chunks}", job.state));
+        output.note(&self.line(job, fetched));
+        if job.state == JobState::Finished || job.counts.total() == 1 {
+            return;
+        }
 
-        if let Some((duration_us, chunk)) = self.longest.filter(|_| counts.total() > 1) {
-            let name = chunk_name(table, job.array.number(chunk));
-            output.note(&format!(
-                "  longest: chunk {name}, {:.1} s",
-                duration_us as f64 / 1e6
-            ));
+        // The job has ended in any case, so an error only costs these details.
+        if job.counts.total() <= SUMMARIZED_MAX
+            && let Ok(failures) = connection.failures(job)
+        {
+            for group in failures.groups.iter().take(GROUPS_MAX) {
+                output.note(&format!("  {}", group.summary(failures.sample.is_some())));
+            }
+        }
+
+        let mut next = format!("  See: zg explain {}", job.number);
+        if job.counts.finished > 0 {
+            next += ". To run only the unfinished chunks, submit again with --resume";
+        }
+        output.note(&next);
+    }
+
+    fn line(&self, job: &JobRecord, fetched: Option<&Path>) -> String {
+        let number = job.number;
+        let total = job.counts.total();
+        let end = job.finished_at.unwrap_or_default();
+        let time = match end.0.saturating_sub(job.submitted_at.0) / 1_000 {
+            ms @ ..10_000 => format!("{:.1} s", ms as f64 / 1e3),
+            ms => age_text(ms),
+        };
+
+        let mut facts = Vec::new();
+        match job.counts.finished {
+            _ if total == 1 => {}
+            finished if finished == total => facts.push(format!("{total} chunks")),
+            finished => facts.push(format!("{finished} of {total} chunks finished")),
         }
         if self.memory_kib_max > 0 {
-            output.note(&format!(
-                "  peak memory: {}",
-                size_text(self.memory_kib_max.saturating_mul(1024))
-            ));
-        }
-        match fetched {
-            _ if !self.has_files => {}
-            Some(directory) => output.note(&format!("  results: in {}", quoted(directory))),
-            None => output.note("  results: on the cluster"),
+            let memory = size_text(self.memory_kib_max.saturating_mul(1024));
+            facts.push(format!("peak memory {memory}"));
         }
 
-        let next = match self.first_failed {
-            Some(chunk) => format!("zg job logs {number}.{}", job.array.number(chunk)),
-            None if self.has_files && fetched.is_none() => format!("zg job get {number}"),
-            None if counts.total() > 1 => format!("zg job table {number}"),
-            None => format!("zg job logs {number}"),
-        };
-        output.note(&format!("  next: {next}"));
-        if (1..counts.total()).contains(&counts.finished) {
-            output.note("  then: the same command with --resume");
+        let mut line = format!("zg: job {number} {} after {time}", job.state);
+        if !facts.is_empty() {
+            line += &format!(" ({})", facts.join(", "));
+        }
+        match fetched {
+            Some(target) if self.has_files => line + "; results are in " + &quoted(target),
+            _ if job.state != JobState::Finished => line,
+            None if self.has_files => format!("{line}. For its files: zg get {number}"),
+            _ if total > 1 => format!("{line}. See: zg table {number}"),
+            _ => line,
         }
     }
 }

@@ -20,6 +20,7 @@ use submit::view::{
     ANSWERED_SIZE_MAX, Decisions, Rule, UserRules, Wait, WaitCause, agent, computer_id,
 };
 use terminal::output::{Output, eprint};
+use terminal::status_line;
 use wire::JobId;
 
 use super::screen::TerminalMode;
@@ -197,7 +198,7 @@ fn ask(terminal: File, question: &str) -> Consent {
     let was_raw = mode.is_raw();
     mode.set_raw(false);
 
-    let consent = read_consent(terminal, question);
+    let consent = status_line::suspend(|| read_consent(terminal, question));
     mode.set_raw(was_raw);
     consent
 }
@@ -208,7 +209,7 @@ fn read_consent(mut terminal: File, question: &str) -> Consent {
 
     loop {
         let mut reply = String::new();
-        let read = writeln!(terminal, "\r\x1b[K{question} [always, this job, no]")
+        let read = writeln!(terminal, "{question} [always, this job, no]")
             .and_then(|()| BufReader::new(&terminal).read_line(&mut reply));
         match reply.trim().to_lowercase().as_str() {
             _ if read.unwrap_or(0) == 0 => return Consent::No,

@@ -19,6 +19,11 @@ pub fn is_promised(spec: &JobSpec) -> bool {
     !spec.host.no_sandbox && spec.inputs.image.is_none() && !spec.command.is_noop
 }
 
+/// True if the job has a project directory that only a sandbox can show at its own path.
+pub fn is_movable(spec: &JobSpec) -> bool {
+    spec.project.folder.is_some() && spec.host.cwd.is_none()
+}
+
 /// The worker of a chunk whose program ran, or was refused, without a sandbox or a container.
 pub fn worker_without(chunk: &ChunkRecord) -> Option<NodeId> {
     let result = chunk.result?;
@@ -52,8 +57,7 @@ pub fn line_of_copies(nodes: &[NodeRecord], worker: NodeId) -> Option<String> {
     let name = node.full_name();
     node.kind().copies_views.then(|| {
         format!(
-            "worker {name} cannot mount your files, so chunks there had copies of what was stored, \
-             and the rest of your home was missing. See: zg node info {name}"
+            "worker {name} cannot mount your files, so chunks saw only uploaded files of your home"
         )
     })
 }
@@ -77,7 +81,10 @@ pub fn lines_of(connection: &mut Connection, job: &JobRecord) -> Result<Vec<Stri
         return Ok(Vec::new());
     };
 
-    let mut lines: Vec<String> = bare.into_iter().map(|it| line(connection, it)).collect();
+    let mut lines = Vec::new();
+    for worker in bare {
+        lines.push(MissingSandbox::of(connection, worker, is_movable(&spec)).line());
+    }
     if has_home(&spec) {
         let nodes = connection.nodes()?;
         lines.extend(
@@ -89,26 +96,42 @@ pub fn lines_of(connection: &mut Connection, job: &JobRecord) -> Result<Vec<Stri
     Ok(lines)
 }
 
-/// Names the worker, the consequence and the cure. The text is not escaped.
-pub fn line(connection: &mut Connection, worker: NodeId) -> String {
-    let nodes = connection.nodes().unwrap_or_default();
-    let record = nodes.iter().find(|node| node.node == worker);
-    let name = record.map_or(worker.to_string(), |node| node.full_name());
-    let survey = connection.survey_of(worker).ok().flatten();
-    let lack = survey
-        .as_ref()
-        .and_then(|it| it.abilities.lack_of(Ability::Sandbox));
+/// Describes a worker that ran chunks without a sandbox. The texts are not escaped.
+pub struct MissingSandbox {
+    /// Names the worker, and the effect on the job.
+    pub effect: String,
+    /// How to get a sandbox.
+    next: String,
+}
 
-    let next = match (record.filter(|node| !node.has_left), lack) {
-        (None, _) => "It has left the cluster; its log explains the fix".to_owned(),
-        (Some(_), Some(lack)) => format!("On its machine: {}", lack.cure),
-        (Some(node), None) if node.sandbox != SandboxLevel::None => {
-            "It has a sandbox now".to_owned()
-        }
-        (Some(_), None) => format!("See: zg node info {name}"),
-    };
-    format!(
-        "worker {name} had no sandbox for this job, so {}. {next}",
-        Ability::Sandbox.consequence()
-    )
+impl MissingSandbox {
+    pub fn of(connection: &mut Connection, worker: NodeId, is_movable: bool) -> Self {
+        let nodes = connection.nodes().unwrap_or_default();
+        let record = nodes.iter().find(|node| node.node == worker);
+        let name = record.map_or(worker.to_string(), |node| node.full_name());
+        let survey = connection.survey_of(worker).ok().flatten();
+        let lack = survey
+            .as_ref()
+            .and_then(|it| it.abilities.lack_of(Ability::Sandbox));
+
+        let next = match (record.filter(|node| !node.has_left), lack) {
+            (None, _) => "It has left the cluster; its log explains the fix".to_owned(),
+            (Some(_), Some(lack)) => format!("On its machine: {}", lack.cure),
+            (Some(node), None) if node.sandbox != SandboxLevel::None => {
+                "It has a sandbox now".to_owned()
+            }
+            (Some(_), None) => format!("See: zg node info {name}"),
+        };
+        let consequence = if is_movable {
+            "chunks ran in a copy of your project, at another path"
+        } else {
+            "chunks were not isolated from its machine"
+        };
+        let effect = format!("worker {name} had no sandbox for this job, so {consequence}");
+        Self { effect, next }
+    }
+
+    pub fn line(&self) -> String {
+        format!("{}. {}", self.effect, self.next)
+    }
 }

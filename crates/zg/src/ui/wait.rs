@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use client::escape::printable;
+use client::reason::ABOUT_TO_START;
 use client::report::{Failure, Notes};
 use client::selected::find_chunk;
 use client::{ClientError, Connection, OutputCursor, Submitted, shape};
@@ -13,13 +14,10 @@ use terminal::output::{Output, eprint};
 use wire::record::JobRecord;
 use wire::{ChunkState, Duration, ErrorCode, Instant, JobId};
 
-use super::progress::{self, JobBar, JobSummary};
+use super::progress::{self, JobBar, JobSummary, SUMMARIZED_MAX};
 
 /// If a job waits longer than this, the reason is printed.
 pub const UNEXPLAINED_MAX: Duration = Duration::from_secs(2);
-
-/// The records of a job with more chunks are not read for its summary.
-const SUMMARIZED_MAX: u64 = 2_000_000;
 
 /// Reports once that a budget has stopped a job, which then waits for its owner.
 #[derive(Default)]
@@ -42,7 +40,7 @@ fn wait_job(
     job: &JobRecord,
     deadline: Option<Instant>,
 ) -> Result<JobRecord, Failure> {
-    let mut bar = JobBar::on_terminal(output).filter(|_| !job.state.is_terminal());
+    let mut bar = (progress::is_shown(output) && !job.state.is_terminal()).then(JobBar::default);
     let mut may_show_failure = output.shows_progress();
     // A job that is already held is explained like any other that waits.
     let mut hold = HoldNotice {
@@ -51,16 +49,11 @@ fn wait_job(
     let mut show = |connection: &mut Connection, record: &JobRecord| {
         hold.update(connection, output, record);
         if record.counts.failed > 0 && std::mem::take(&mut may_show_failure) {
-            let mut show = || show_first_failure(connection, output, record);
-            // The wait itself goes on, and reports lasting trouble.
-            let _ = if let Some(bar) = &bar {
-                bar.bar.suspend(show)
-            } else {
-                show()
-            };
+            // The wait itself continues, and reports lasting trouble.
+            let _ = show_first_failure(connection, output, record);
         }
         if let Some(bar) = &mut bar {
-            bar.update(record, connection.clock().now());
+            bar.show(record, connection.clock().now());
         }
     };
 
@@ -117,12 +110,7 @@ pub fn summarize(
         None::<()>
     };
     if job.counts.total() > SUMMARIZED_MAX || find_chunk(connection, job, add).is_ok() {
-        summary.print(
-            output,
-            job,
-            &connection.table_of(job).unwrap_or_default(),
-            fetched,
-        );
+        summary.print(connection, output, job, fetched);
     }
 }
 
@@ -156,15 +144,10 @@ pub fn explain(
     let record = connection.job_by_id(job)?;
     if record.counts.running == 0
         && let Some(reason) = connection.wait_reason(&record)?
+        && reason.text != ABOUT_TO_START
     {
-        // This takes the place of a bar.
-        let clear = if progress::is_shown(output) {
-            "\r\x1b[K"
-        } else {
-            ""
-        };
         eprint(&format!(
-            "{clear}job {} is waiting: {}\n",
+            "job {} is waiting: {}\n",
             record.number,
             printable(reason.text.as_bytes())
         ));
@@ -191,7 +174,10 @@ pub fn report_ended(output: &Output, ended: &[JobRecord], ignore_failures: bool)
             Failure::new(ErrorCode::ChunksFailed, message).hint(format!("See: {}", details(first)))
         );
     }
-    for record in failed {
+    // On a terminal, the summary of a job has already reported its failures.
+    let is_summarized =
+        |record: &JobRecord| progress::is_shown(output) && record.num_jobs.is_none();
+    for record in failed.into_iter().filter(|record| !is_summarized(record)) {
         output.note(&format!("{}. See: {}", summary(record), details(record)));
     }
     Ok(u8::from(!ignore_failures))

@@ -90,7 +90,7 @@ fn text(
         headers.extend([">CPUS USED/ASKED", ">MEMORY USED/ASKED"]);
     }
     headers.extend((!table.table.is_empty()).then_some("ROW"));
-    output.fitted_table(
+    output.table_with_expendable(
         &headers,
         &rows,
         &[

@@ -1,6 +1,7 @@
 //! Examines workers: reads what each has found out by itself, and runs a checkup on it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use client::{ClientError, Connection};
 use wire::abilities::Lack;
@@ -11,6 +12,7 @@ use wire::{AccountId, Duration, NodeId, NodeState, Role};
 
 use super::checkup::{self, Verdict};
 use super::findings::{Finding, Severity, names};
+use crate::ui::advice;
 use crate::ui::nodes::state_word;
 
 /// Time limit of each request.
@@ -152,6 +154,14 @@ impl WorkerFindings {
             .entry(finding)
             .or_default()
             .push(worker.clone());
+    }
+
+    /// Drops the advice that the user of this cluster directory has already seen.
+    pub fn drop_repeated_advice(&mut self, cluster_dir: &Path) {
+        self.workers.retain(|finding, workers| {
+            let what = finding.what.replacen(WORKERS, &names(&*workers), 1);
+            finding.severity == Severity::Problem || advice::is_new(cluster_dir, &what)
+        });
     }
 
     pub fn has_problem(&self) -> bool {

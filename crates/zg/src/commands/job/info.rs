@@ -1,5 +1,6 @@
 //! `zg job info`.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -11,17 +12,27 @@ use client::{array_text, reason, shape};
 use content::view::LayerEntry;
 use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};
-use terminal::output::{Output, fields, local_time};
-use wire::EntryKind;
-use wire::record::JobRecord;
+use terminal::output::{Output, fields, local_time, shortened};
+use wire::record::{ChunkCounts, JobRecord};
 use wire::view::looks_private;
+use wire::{EntryKind, FileId};
 
-use crate::ui::jobs::{Jobs, LIST_HEADERS, list_row, one_or_all};
+use crate::ui::jobs::{Jobs, LIST_EXPENDABLE, LIST_HEADERS, list_row, one_or_all};
+use crate::ui::json_text;
 
 /// The other facts about a job must not wait long for storage.
 const STORAGE_TIMEOUT: wire::Duration = wire::Duration::from_secs(1);
 
+/// Longer values of options are cut, so that each fits one line.
+const VALUE_WIDTH_MAX: usize = 80;
+/// A job with more environment variables has inherited them, and only their number is shown.
+const VARIABLES_MAX: usize = 5;
+/// Number of directories whose uploads are listed.
+const PLACES_MAX: usize = 5;
+
 /// Show the details of jobs
+///
+/// With --json, it also prints the job's UUID and its whole definition.
 #[derive(Args)]
 pub struct InfoCommand {
     #[command(flatten)]
@@ -39,36 +50,15 @@ impl InfoCommand {
         let mut texts = Vec::new();
         for job in &jobs {
             let spec = connection.request_of(job)?.map(|request| request.to_json());
-            let mut text = info_text(output, job);
-
             let is_readable = spec.as_ref().is_some_and(|it| it.contains_key("places"));
             let sent = is_readable
                 .then(|| sent_by_place(connection, job))
                 .flatten();
-            for (position, (path, count, bytes)) in sent.iter().flatten().enumerate() {
-                let name = if position == 0 { "sent" } else { "" };
-                let files = if *count == 1 { "file" } else { "files" };
-                let path = printable(path.as_os_str().as_encoded_bytes());
-                text += &format!(
-                    "{name:<11} {path} ({count} {files}, {})\n",
-                    size_text(*bytes)
-                );
-            }
 
-            let options = spec.iter().flatten().filter(|(_, value)| *value != "");
-            // `info_text` has already printed these options.
-            let is_new = |name: &str| {
-                !matches!(
-                    name,
-                    "name" | "command" | "array" | "cpus" | "mem" | "priority" | "after" | "urgent"
-                )
-            };
-            for (name, value) in options.filter(|(name, _)| is_new(name)) {
-                let value = value
-                    .as_str()
-                    .map_or_else(|| value.to_string(), |text| printable(text.as_bytes()));
-                text += &format!("{name:<11} {value}\n");
-            }
+            let mut lines = record_lines(output, job);
+            lines.extend(spec.iter().flatten().filter_map(option_line));
+            lines.extend(sent_lines(sent.as_deref().unwrap_or_default()));
+            let mut text = fields(&lines);
 
             if job.num_jobs.is_some() {
                 let now = connection.clock().wall();
@@ -77,7 +67,8 @@ impl InfoCommand {
                     .iter()
                     .map(|job| list_row(job, now))
                     .collect();
-                text += &format!("\n{}", output.table(LIST_HEADERS, &rows));
+                text.push('\n');
+                text += &output.table_with_expendable(LIST_HEADERS, &rows, LIST_EXPENDABLE);
             }
             texts.push(text);
 
@@ -128,10 +119,99 @@ fn sent_by_place(connection: &mut Connection, job: &JobRecord) -> Option<Vec<(Pa
     Some(rows.collect())
 }
 
-fn info_text(output: &Output, job: &JobRecord) -> String {
-    let counts = &job.counts;
+/// The uploads from the directories that have the most bytes.
+fn sent_lines(sent: &[(PathBuf, u64, u64)]) -> Vec<(&'static str, String)> {
+    let mut sent = Vec::from_iter(sent);
+    sent.sort_by_key(|(.., bytes)| Reverse(*bytes));
+
+    let mut lines = Vec::new();
+    for (path, count, bytes) in sent.iter().take(PLACES_MAX) {
+        let name = if lines.is_empty() { "uploaded" } else { "" };
+        let files = if *count == 1 { "file" } else { "files" };
+        let path = printable(path.as_os_str().as_encoded_bytes());
+        lines.push((
+            name,
+            format!("{path} ({count} {files}, {})", size_text(*bytes)),
+        ));
+    }
+    if sent.len() > PLACES_MAX {
+        let others = sent.len() - PLACES_MAX;
+        lines.push(("", format!("and {others} more, which --json lists")));
+    }
+    lines
+}
+
+/// The line for a field of the job's definition. `None` if the record has the same fact, or if the
+/// field is bookkeeping of `zg`.
+fn option_line<'a>((name, value): (&'a String, &Value)) -> Option<(&'a str, String)> {
+    let text = match (name.as_str(), value) {
+        (
+            "name" | "command" | "array" | "cpus" | "mem" | "priority" | "after" | "urgent" | "tag",
+            _,
+        )
+        | ("places" | "uses" | "result_names" | "withholds_stdin", _)
+        | ("ignores_chunk_numbers" | "ignores_chunk_count", _) => return None,
+        ("env", Value::Object(variables)) if variables.len() > VARIABLES_MAX => {
+            format!("{} variables, which --json lists", variables.len())
+        }
+        ("input", Value::Array(inputs)) => {
+            let paths = inputs.iter().filter_map(|it| input_path(it.as_str()?));
+            printable(Vec::from_iter(paths).join(", ").as_bytes())
+        }
+        _ => without_file_ids(&json_text::line(value)),
+    };
+    (!text.is_empty()).then(|| (name.as_str(), shortened(&text, VALUE_WIDTH_MAX)))
+}
+
+/// The path at which a stored input appears. `None` for the inputs that `zg` has added itself.
+fn input_path(input: &str) -> Option<&str> {
+    let input = input.strip_prefix("executable:").unwrap_or(input);
+    let path = match input.split_once(':') {
+        Some((address, path)) if starts_with_file_id(address) => path,
+        _ => input,
+    };
+    (!path.starts_with(".zg/")).then_some(path)
+}
+
+/// Replaces the UUIDs of stored files, which mean nothing to a reader.
+fn without_file_ids(text: &str) -> String {
+    let mut replaced = String::new();
+    let mut rest = text;
+    while let Some(first) = rest.chars().next() {
+        if starts_with_file_id(rest) {
+            replaced += "(stored)";
+            rest = &rest[FILE_ID_LENGTH..];
+        } else {
+            replaced.push(first);
+            rest = &rest[first.len_utf8()..];
+        }
+    }
+    replaced
+}
+
+const FILE_ID_LENGTH: usize = 36;
+
+fn starts_with_file_id(text: &str) -> bool {
+    text.get(..FILE_ID_LENGTH)
+        .is_some_and(|start| start.parse::<FileId>().is_ok())
+}
+
+/// For example: 4 finished, 2 failed
+fn counts_text(counts: &ChunkCounts) -> String {
+    let states = [
+        (counts.waiting, "waiting"),
+        (counts.running, "running"),
+        (counts.finished, "finished"),
+        (counts.failed, "failed"),
+        (counts.canceled, "canceled"),
+        (counts.aborted, "aborted"),
+    ];
+    let present = states.iter().filter(|(count, _)| *count > 0);
+    Vec::from_iter(present.map(|(count, state)| format!("{count} {state}"))).join(", ")
+}
+
+fn record_lines<'a>(output: &Output, job: &JobRecord) -> Vec<(&'a str, String)> {
     let is_graph = job.num_jobs.is_some();
-    let number = |number: u64| number.to_string();
     let after: Vec<String> = job.after.iter().map(ToString::to_string).collect();
     let tags: Vec<String> = job
         .tags
@@ -143,10 +223,9 @@ fn info_text(output: &Output, job: &JobRecord) -> String {
     let lines = [
         (
             if is_graph { "graph" } else { "job" },
-            Some(number(job.number)),
+            Some(job.number.to_string()),
         ),
-        ("id", Some(job.job.to_string())),
-        ("name", Some(printable(&job.name))),
+        ("name", (!job.name.is_empty()).then(|| printable(&job.name))),
         (
             "tags",
             (!tags.is_empty()).then(|| printable(tags.join(", ").as_bytes())),
@@ -155,7 +234,10 @@ fn info_text(output: &Output, job: &JobRecord) -> String {
         ("reason", reason),
         ("after", (!after.is_empty()).then(|| after.join(", "))),
         ("command", Some(printable(&job.command))),
-        ("array", (!is_graph).then(|| array_text(&job.array))),
+        (
+            "array",
+            (!is_graph && job.counts.total() > 1).then(|| array_text(&job.array)),
+        ),
         ("cpus", (!is_graph).then(|| cpus_text(job.cpus_milli))),
         ("memory", job.control.memory.map(size_text)),
         (
@@ -163,22 +245,10 @@ fn info_text(output: &Output, job: &JobRecord) -> String {
             (job.control.priority != 0).then(|| job.control.priority.to_string()),
         ),
         ("urgent", job.control.is_urgent.then(|| "true".into())),
-        ("chunks", Some(number(counts.total()))),
-        ("  waiting", Some(number(counts.waiting))),
-        ("  running", Some(number(counts.running))),
-        ("  finished", Some(number(counts.finished))),
-        ("  failed", Some(number(counts.failed))),
-        ("  canceled", Some(number(counts.canceled))),
-        ("  aborted", Some(number(counts.aborted))),
+        ("chunks", Some(counts_text(&job.counts))),
         ("submitted", Some(local_time(job.submitted_at))),
-        (
-            "started",
-            Some(local_time(job.started_at.unwrap_or_default())),
-        ),
-        (
-            "finished",
-            Some(local_time(job.finished_at.unwrap_or_default())),
-        ),
+        ("started", job.started_at.map(local_time)),
+        ("finished", job.finished_at.map(local_time)),
         ("project", job.project.map(|project| project.to_string())),
         ("usage", client::usage::summary(&job.used)),
         (
@@ -192,10 +262,8 @@ fn info_text(output: &Output, job: &JobRecord) -> String {
         ),
     ];
 
-    fields(
-        &lines
-            .into_iter()
-            .filter_map(|(name, value)| Some((name, value?)))
-            .collect::<Vec<_>>(),
-    )
+    lines
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value?)))
+        .collect()
 }

@@ -14,7 +14,7 @@ use crate::ui::jobs::{LIST_EXPENDABLE, LIST_HEADERS, list_row};
 #[derive(Args)]
 pub struct ListCommand {
     /// Include jobs that have ended
-    #[arg(long)]
+    #[arg(short, long)]
     all: bool,
     /// List only jobs in these states, ended or not, e.g. failed,canceled
     #[arg(long, value_name = "STATES", value_delimiter = ',', value_parser = parse_state)]
@@ -67,7 +67,7 @@ impl ListCommand {
                     .zip(&jobs)
                     .for_each(|(row, job)| row.insert(1, shape::owner(job).unwrap_or_default()));
             }
-            output.fitted_table(&headers, &rows, LIST_EXPENDABLE)
+            output.table_with_expendable(&headers, &rows, LIST_EXPENDABLE)
         });
         Ok(0)
     }

@@ -112,7 +112,7 @@ fn aligned(output: &Output, table: &ResultTable) -> String {
     }
 
     let headers: Vec<&str> = headers.iter().map(String::as_str).collect();
-    output.table(&headers, &rows)
+    output.table_with_expendable(&headers, &rows, &["memory", "exit_code", "seconds"])
 }
 
 fn cell(row: &ResultRow, column: ColumnKind) -> String {

@@ -36,7 +36,7 @@ impl InfoCommand {
             let rows: Vec<Vec<String>> = server.nodes().map(list::row).collect();
             let values = server.nodes().map(shape::node).collect();
             let output = &context.output;
-            output.value("nodes", values, || output.table(&list::HEADERS, &rows));
+            output.value("nodes", values, || list::table(output, &rows));
             return Ok(0);
         }
 

@@ -6,14 +6,15 @@ use client::machine::ServerNodes;
 use client::quantity::{cpus_text, size_text};
 use client::shape;
 use terminal::context::{CommandResult, Context};
+use terminal::output::Output;
 use wire::record::NodeRecord;
 
 use crate::ui::ids;
 use crate::ui::nodes::{served, state_word};
 
-pub const HEADERS: [&str; 12] = [
+const HEADERS: [&str; 11] = [
     "NAME", "ROLE", "STATE", "DUTY", ">PID", ">CPUS", ">MEMORY", ">GPUS", "SERVES", "VERSION",
-    "ENDPOINT", "ID",
+    "ENDPOINT",
 ];
 
 /// List all servers and nodes
@@ -43,12 +44,18 @@ impl ListCommand {
                     .map(row),
             );
 
-            let mut lines = vec![output.table(&HEADERS, &rows).trim_end().to_owned()];
+            let mut lines = vec![table(output, &rows).trim_end().to_owned()];
             lines.extend(nodes.iter().filter_map(health_line));
             lines.join("\n")
         });
         Ok(0)
     }
+}
+
+/// Formats the rows of nodes or servers.
+pub fn table(output: &Output, rows: &[Vec<String>]) -> String {
+    let expendable = ["PID", "VERSION", "ENDPOINT", "SERVES", "DUTY"];
+    output.table_with_expendable(&HEADERS, rows, &expendable)
 }
 
 fn health_line(node: &NodeRecord) -> Option<String> {
@@ -115,6 +122,5 @@ pub fn row(node: &NodeRecord) -> Vec<String> {
         served(node),
         printable(node.version.as_bytes()),
         printable(node.endpoint.as_bytes()),
-        node.node.to_string(),
     ]
 }

@@ -3,8 +3,6 @@
 pub mod attachment;
 mod forward;
 
-use std::io::{self, IsTerminal};
-
 use clap::Args;
 use client::report::Failure;
 use client::{
@@ -17,6 +15,7 @@ use terminal::job::survive_restarts;
 use terminal::output::{Output, eprint};
 use wire::{ErrorCode, JobState};
 
+use super::job::get::GetReport;
 use super::submit::agreement::{AgreementOption, OpenAgreement, check_served};
 use super::submit::attend::{self, Attendance, HEADING};
 use super::submit::command_line::JobCommandLine;
@@ -148,7 +147,6 @@ impl PreparedRun {
 
         let number = submitted.number;
         let is_graph = graph.jobs.len() > 1;
-        note_submitted(output, submitted, is_graph);
         if let Some(warning) = connection.budget_warning_for(submitted, &graph.jobs) {
             eprint(&format!("{warning}\n"));
         }
@@ -192,9 +190,15 @@ impl PreparedRun {
         if is_graph || is_cached || deliveries.has_directories() || shows_summary {
             let ended = connection.job_by_id(submitted.job)?;
             note_reuse(output, &ended);
-            missing = deliveries.get(&mut connection, output, &ended, true)?;
-            if let Some((summary, table)) = &printed.summary {
-                summary.print(output, &ended, table, self.attendance.get.as_deref());
+            let report = if shows_summary && self.attendance.get.is_some() {
+                GetReport::Nothing
+            } else {
+                GetReport::Note
+            };
+            missing = deliveries.get(&mut connection, output, &ended, report)?;
+            if let Some(summary) = &printed.summary {
+                let fetched = self.attendance.get.as_deref();
+                summary.print(&mut connection, output, &ended, fetched);
             }
             // A graph also succeeds without the jobs that would only have run after a failure.
             is_success = is_graph && ended.state == JobState::Finished;
@@ -260,8 +264,8 @@ struct Printed {
     exit: u8,
     /// Why the first unsuccessful chunk did not finish.
     reason: Option<String>,
-    /// The summary and the table of the last job.
-    summary: Option<(JobSummary, LoadedTable)>,
+    /// The summary of the last job.
+    summary: Option<JobSummary>,
 }
 
 impl Printed {
@@ -343,20 +347,8 @@ impl JobPrinting<'_> {
             printed.chunk_count += u64::from(printer.chunk_count);
             printed.exit = printed.exit.max(printer.exit.min(exit_max));
             printed.reason = printed.reason.or(printer.reason);
-            printed.summary = Some((printer.summary, printer.table));
+            printed.summary = Some(printer.summary);
         }
         Ok(Ok(printed))
-    }
-}
-
-fn note_submitted(output: &Output, submitted: Submitted, is_graph: bool) {
-    // A script may read the program's standard error, so `zg` adds this note only on a terminal.
-    if io::stderr().is_terminal() {
-        output.note(&format!(
-            "{} {} ({})",
-            if is_graph { "graph" } else { "job" },
-            submitted.number,
-            submitted.job
-        ));
     }
 }

@@ -16,7 +16,7 @@ use wire::job::is_url;
 
 use super::agreement::{check_served, wait_served};
 use super::deliveries::Deliveries;
-use crate::commands::job::get::GetOptions;
+use crate::commands::job::get::{GetOptions, GetReport};
 use crate::ui::printer::{PrintOptions, Printer};
 use crate::ui::questions::{self, WithoutTerminal};
 use crate::ui::wait::{self, note_reuse, wait_for_transfers};
@@ -30,7 +30,7 @@ pub struct Attendance {
     #[arg(long)]
     pub wait: bool,
     /// Wait like --wait, and print the output of the chunks
-    #[arg(long)]
+    #[arg(short, long)]
     pub follow: bool,
     #[command(flatten)]
     pub printing: PrintOptions,
@@ -207,7 +207,12 @@ impl Attendance {
         };
 
         note_reuse(output, &ended);
-        let missing = deliveries.get(connection, output, &ended, self.follow)?;
+        let report = if self.follow {
+            GetReport::Note
+        } else {
+            GetReport::Output
+        };
+        let missing = deliveries.get(connection, output, &ended, report)?;
         wait_for_transfers(connection, output, &[imports, puts].concat())?;
         wait::summarize(connection, output, &ended, self.get.as_deref());
         Ok(wait::report_ended(output, &[ended], false)?.max(missing))
@@ -235,10 +240,7 @@ fn print_submitted(output: &Output, submitted: &Submitted, num_jobs: usize) {
     let job = json!({ "id": submitted.job.to_string(), "number": submitted.number });
     output.value("job", job, || match output.is_quiet() {
         true => submitted.number.to_string(),
-        false if num_jobs > 1 => format!(
-            "graph {} with {num_jobs} jobs ({})",
-            submitted.number, submitted.job
-        ),
-        false => format!("job {} ({})", submitted.number, submitted.job),
+        false if num_jobs > 1 => format!("graph {} with {num_jobs} jobs", submitted.number),
+        false => format!("job {}", submitted.number),
     });
 }

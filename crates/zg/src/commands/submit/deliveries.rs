@@ -12,7 +12,7 @@ use wire::record::JobRecord;
 
 use crate::commands::job::get::check::check_target;
 use crate::commands::job::get::url::submit_writes;
-use crate::commands::job::get::{GetOptions, get_all};
+use crate::commands::job::get::{GetOptions, GetReport, get_all};
 
 pub struct Deliveries {
     /// Each with its job; `None` = the whole submission.
@@ -94,7 +94,7 @@ impl Deliveries {
         connection: &mut Connection,
         output: &Output,
         ended: &JobRecord,
-        is_after_output: bool,
+        report: GetReport,
     ) -> CommandResult {
         let mut exit = 0;
         for (job, target) in self.targets.iter().filter(|(_, it)| !is_url(&it.to.0)) {
@@ -105,7 +105,7 @@ impl Deliveries {
             let options = GetOptions {
                 merge: target.is_merged,
                 force: self.is_forced,
-                is_after_output,
+                report,
             };
 
             if job.counts.finished > 0 || job.counts.total() == 1 {

@@ -270,7 +270,7 @@ impl Run<'_> {
         &self,
         completed: Result<(Vec<NodeRecord>, WorkerFindings), Failure>,
     ) -> CommandResult {
-        let (nodes, findings) = match completed {
+        let (nodes, mut findings) = match completed {
             Ok(completed) => completed,
             Err(failure) => {
                 for host in &self.hosts {
@@ -308,6 +308,7 @@ impl Run<'_> {
 
         self.output.value("machines", values.into(), || text);
         if !self.output.is_json() {
+            findings.drop_repeated_advice(&self.dir);
             eprint(&findings.text());
         }
         if self.hosts.iter().any(|host| host.is_updated) {

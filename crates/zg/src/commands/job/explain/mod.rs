@@ -104,8 +104,7 @@ fn rerun_text(job: &JobRecord, failures: &Failures) -> String {
     }
     if !causes.iter().all(is_limit) {
         let command = resubmit_command(job);
-        text +=
-            &format!("to rerun the failed chunks and the jobs that depend on them: {command}\n");
+        text += &format!("to rerun the failed chunks and their dependent jobs: {command}\n");
     }
 
     let can_resume = job.graph.is_none() && job.copies.is_empty();
@@ -216,7 +215,7 @@ mod tests {
     fn a_job_of_a_graph_can_be_resubmitted_but_not_resumed() {
         assert_eq!(
             advice("exit 1", Some(6)),
-            "to rerun the failed chunks and the jobs that depend on them: \
+            "to rerun the failed chunks and their dependent jobs: \
              zg job resubmit 7.failed --with-dependents\n"
         );
     }

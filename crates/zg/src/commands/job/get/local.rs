@@ -28,7 +28,7 @@ use wire::record::JobRecord;
 use wire::view::{DELETED_PREVIOUS, DELETED_RESULTS, JobView, OUTSIDE_RESULTS};
 use wire::{EntryKind, JobId};
 
-use super::GetOptions;
+use super::{GetOptions, GetReport};
 
 /// Its directory is created with the first result.
 pub(super) struct LocalResults {
@@ -375,10 +375,10 @@ impl LocalResults {
         let files = if fetched.files == 1 { "file" } else { "files" };
         let size = size_text(fetched.bytes);
         let text = format!("{} ({} {files}, {size})", quoted(&self.path), fetched.files);
-        if options.is_after_output && !output.is_json() {
-            output.note(&format!("zg: results: {text}"))
-        } else {
-            output.value("results", value, || text)
+        match options.report {
+            GetReport::Nothing => {}
+            GetReport::Note if !output.is_json() => output.note(&format!("zg: results: {text}")),
+            GetReport::Note | GetReport::Output => output.value("results", value, || text),
         }
     }
 

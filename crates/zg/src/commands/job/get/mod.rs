@@ -68,9 +68,20 @@ pub struct GetOptions {
     /// Replace local files with results, even if you have changed them
     #[arg(long)]
     pub force: bool,
-    /// True if standard output has the output of the job, to which nothing may be added.
     #[arg(skip)]
-    pub is_after_output: bool,
+    pub report: GetReport,
+}
+
+/// How the directory and the size of the results are printed.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum GetReport {
+    /// On standard output.
+    #[default]
+    Output,
+    /// On standard error, because standard output has the output of the job.
+    Note,
+    /// Not at all, because the summary of the job names the directory.
+    Nothing,
 }
 
 pub fn get(
