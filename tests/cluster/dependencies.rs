@@ -95,7 +95,7 @@ fn a_held_job_starts_when_it_is_released() {
     let dev = Dev::start(1);
     let job = dev.submit(&["--hold", "--", "true"]);
     assert_eq!(reason(&dev, &job).0, "held");
-    dev.zg(&["job", "set", &job, "--priority", "3", "--running-max", "2"])
+    dev.zg(&["job", "set", &job, "--priority", "3", "-j", "2"])
         .expect_success();
     assert_eq!(dev.job(&job)["state"], "waiting");
     dev.zg(&["job", "release", &job]).expect_success();

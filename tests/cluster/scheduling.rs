@@ -204,7 +204,7 @@ fn an_account_is_held_to_its_limits() {
     ann("user limit ann --cpus 100").expect_error(1, &["ask an operator"]);
     ann("submit --urgent -- true").expect_error(1, &["--urgent"]);
 
-    dev.zg(&words("user limit default --time 1h"))
+    dev.zg(&words("user limit default --time-limit 1h"))
         .expect_success();
     dev.zg(&words("user limit ann --cpus 1 --jobs 1"))
         .expect_success();
@@ -234,7 +234,7 @@ fn an_account_is_held_to_its_limits() {
     until_running(&dev, &job, 4);
     cancel_all(&dev);
 
-    dev.zg(&words("user limit default --time none"))
+    dev.zg(&words("user limit default --time-limit none"))
         .expect_success();
     dev.zg(&words("user limit mal --stored 100K"))
         .expect_success();

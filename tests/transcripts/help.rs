@@ -8,7 +8,7 @@ use crate::zg::{command, transcript};
 
 #[test]
 fn zg() {
-    let text = transcript(&["--help"]);
+    let text = transcript(&["--help", "help --all"]);
     assert_snapshot!(text);
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::process::Command;
 
+use clap::Args;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::Value;
 use wire::ErrorCode;
@@ -81,6 +82,13 @@ fn commands_and_job_options() {
         let (heading, rest) = section.split_once(":\n").expect("it has a heading");
         let _ = writeln!(options, "## {heading}\n\n```\n{}\n```\n", rest.trim_end());
     }
+    let request = client::JobRequest::augment_args(clap::Command::new("zg"));
+    for name in request.get_arguments().filter_map(clap::Arg::get_long) {
+        let is_listed = |line: &str| line.split([' ', '[']).any(|it| it == format!("--{name}"));
+        let mut entries = options.lines().filter(|line| line.get(6..8) == Some("--"));
+        assert!(entries.any(is_listed), "the page lacks --{name}");
+    }
+
     options += "## Fields\n\nGraph files and the [REST API](../api.md) have the same options as fields.\n\n";
     options += &table_of::<client::JobRequest>(false);
     hold_equal("job-options", "Job options", &options);

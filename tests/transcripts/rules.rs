@@ -7,10 +7,20 @@ pub const DAILY: [&str; 9] = [
 ];
 
 #[test]
-fn the_first_helps_have_at_most_60_lines_on_a_narrow_terminal() {
-    for line in ["--help", "run -h"] {
+fn the_first_helps_fit_one_screen_of_a_narrow_terminal() {
+    for (line, lines_max) in [("--help", 30), ("run -h", 60)] {
         let help = String::from_utf8(run(line, 80).stdout).expect("it is text");
-        assert!((20..=60).contains(&help.lines().count()), "{help}");
+        assert!((20..=lines_max).contains(&help.lines().count()), "{help}");
+    }
+}
+
+#[test]
+fn job_set_names_its_options_as_run_does() {
+    let run = Help::of(vec!["run".into()]);
+    let set = Help::of(vec!["job".into(), "set".into()]);
+    assert!(set.options().contains(&("--jobs", Some("-j"))));
+    for option in set.options() {
+        assert!(run.options().contains(&option), "{option:?}");
     }
 }
 
@@ -25,7 +35,7 @@ fn the_daily_verbs_come_first_and_are_also_below_job() {
 }
 
 #[test]
-fn the_help_lists_all_commands_except_those_for_installers_and_programs() {
+fn the_full_help_lists_all_commands_except_those_for_programs() {
     let help = Help::of(Vec::new());
     let mut expected = [&help.commands()[..], &UNLISTED, &["ls", "help"]].concat();
     expected.sort_unstable();

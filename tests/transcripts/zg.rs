@@ -4,19 +4,8 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::OnceLock;
 
-/// The commands that `zg --help` does not list.
-pub const UNLISTED: [&str; 10] = [
-    "answer",
-    "executor",
-    "up-agent",
-    "completions",
-    "man",
-    "master",
-    "loadbalancer",
-    "storage",
-    "worker",
-    "gateway",
-];
+/// The commands that only programs run, and that no help lists.
+pub const UNLISTED: [&str; 3] = ["answer", "executor", "up-agent"];
 
 /// A command line whose words are separated by spaces.
 pub fn command(line: &str) -> Command {
@@ -64,12 +53,28 @@ pub struct Help {
 
 impl Help {
     pub fn of(words: Vec<String>) -> Self {
-        let text = stdout(&format!("{} --help", words.join(" ")));
+        let text = match &words[..] {
+            [] => stdout("help --all"),
+            _ => stdout(&format!("{} --help", words.join(" "))),
+        };
         Self { words, text }
     }
 
     pub fn name(&self) -> String {
         format!("zg {}", self.words.join(" ")).trim_end().to_owned()
+    }
+
+    /// The options that the help lists: each long name, with its short name if it has one.
+    pub fn options(&self) -> Vec<(&str, Option<&str>)> {
+        let mut options = Vec::new();
+        for line in self.text.lines() {
+            let is_option = line.get(6..8) == Some("--") && line.starts_with("  ");
+            if is_option {
+                let long = line[6..].split([' ', '[']).next().unwrap_or_default();
+                options.push((long, Some(&line[2..4]).filter(|it| it.starts_with('-'))));
+            }
+        }
+        options
     }
 
     /// The commands that the help lists.

@@ -5,45 +5,74 @@ use clap::{Arg, Command};
 use client::report::Failure;
 use client::request::{COMMON, TABLE};
 
-/// The commands that `zg --help` lists. The roles and a few hidden ones work too.
+/// A heading, and the commands below it.
+type Group = (&'static str, &'static [&'static str]);
+
+/// The commands that `zg --help` lists. They fit one screen.
 #[rustfmt::skip]
-const GROUPS: [(&str, &[&str]); 3] = [
+const COMMON_GROUPS: [Group; 2] = [
     ("Daily commands", &[
         "run", "submit", "list", "logs", "wait", "get", "table", "cancel", "explain", "shell",
-        "ui", "allow",
+        "ui", "job",
     ]),
-    ("Commands for jobs, data and accounts", &[
-        "job", "chunk", "on", "file", "secret", "store", "task", "service", "slurm",
-        "login", "whoami", "key", "token", "user", "usage", "budget", "project", "ledger",
+    ("Commands for your cluster", &[
+        "up", "down", "login", "status", "top", "doctor", "node", "alloc",
     ]),
-    ("Commands for clusters", &[
-        "up", "down", "status", "top", "doctor", "dev", "server", "invite", "join", "alloc", "node",
-        "cluster", "events", "backup", "restore",
+];
+
+/// The commands that only `zg help --all` lists.
+#[rustfmt::skip]
+const OTHER_GROUPS: [Group; 5] = [
+    ("Commands for jobs and data", &[
+        "allow", "chunk", "on", "file", "secret", "store", "task", "service", "slurm",
     ]),
+    ("Commands for accounts", &[
+        "whoami", "key", "token", "user", "usage", "budget", "project", "ledger",
+    ]),
+    ("Commands for operators", &[
+        "dev", "server", "invite", "join", "cluster", "events", "backup", "restore",
+    ]),
+    ("Commands that run one role", &["master", "loadbalancer", "storage", "worker", "gateway"]),
+    ("Commands for installers", &["completions", "man"]),
 ];
 
 /// The verbs that have a short form, wherever they appear.
 const ALIASES: [(&str, &str); 2] = [("list", "ls"), ("remove", "rm")];
 
-/// Replaces the one list of commands in the help of `zg` by `GROUPS`.
-pub fn with_groups(zg: Command) -> Command {
+/// Makes the help of `zg` list only the common commands.
+pub fn with_overview(zg: Command) -> Command {
+    let template = template(&zg, &COMMON_GROUPS)
+        + "\nSee 'zg help COMMAND' for its options, and 'zg help --all' for all commands.";
+    zg.help_template(template)
+}
+
+/// Makes the help of `zg` list all commands, and the global options.
+pub fn with_all_commands(zg: Command) -> Command {
+    let header = zg.get_styles().get_header();
+    let template = template(&zg, &[&COMMON_GROUPS[..], &OTHER_GROUPS].concat())
+        + &format!("\n{header}Global options:{header:#}\n{{options}}");
+    zg.help_template(template)
+}
+
+/// The start of a help template that lists these groups of commands.
+fn template(zg: &Command, groups: &[Group]) -> String {
     let header = zg.get_styles().get_header();
     let literal = zg.get_styles().get_literal();
+    let names = groups.iter().flat_map(|(_, names)| *names);
+    let width = names.map(|name| name.len()).max().unwrap_or(0);
 
     let mut template = String::from("{about}\n{usage-heading} {usage}\n");
-    for (heading, names) in GROUPS {
+    for (heading, names) in groups {
         template += &format!("\n{header}{heading}:{header:#}\n");
-        for name in names {
+        for name in *names {
             let about = zg
                 .find_subcommand(name)
                 .and_then(Command::get_about)
                 .expect("a listed command exists, and has a help text");
-            template += &format!("  {literal}{name:<11}{literal:#}  {about}\n");
+            template += &format!("  {literal}{name:<width$}{literal:#}  {about}\n");
         }
     }
-    template += &format!("\n{header}Global options:{header:#}\n{{options}}");
-
-    zg.help_template(template)
+    template
 }
 
 /// Adds the `ALIASES` to all commands below this one.

@@ -8,6 +8,7 @@ mod hints;
 mod role;
 mod ui;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -15,6 +16,7 @@ use clap::{Arg, ArgAction, Args, ColorChoice, CommandFactory, FromArgMatches, Pa
 use client::report::Failure;
 use terminal::context::Context;
 use terminal::output::{Output, has_print_failed, print_failure};
+use terminal::status_line;
 
 use commands::TopLevelCommand;
 use commands::run::run_request;
@@ -89,6 +91,8 @@ fn main() -> ExitCode {
 }
 
 fn exit_with(code: ExitCode) -> ExitCode {
+    status_line::erase();
+
     // A program that outlives the grace after Ctrl-C is killed.
     let endings = [libc::SIGINT, libc::SIGKILL].map(|signal| ExitCode::from(128 + signal as u8));
     if endings.contains(&code) {
@@ -98,7 +102,7 @@ fn exit_with(code: ExitCode) -> ExitCode {
 }
 
 fn command_tree() -> clap::Command {
-    help::with_groups(help::with_aliases(Cli::command())).subcommands(role::commands())
+    help::with_overview(help::with_aliases(Cli::command()).subcommands(role::commands()))
 }
 
 fn parse() -> Result<Cli, clap::Error> {
@@ -108,7 +112,15 @@ fn parse() -> Result<Cli, clap::Error> {
         ColorChoice::Auto
     };
     let mut command = command_tree().color(color);
-    let matches = command.try_get_matches_from_mut(std::env::args_os())?;
+    let mut words: Vec<OsString> = std::env::args_os().collect();
+
+    // The `help` command of clap cannot have options.
+    if matches!(&words[..], [_, help, all] if help == "help" && (all == "--all" || all == "-a")) {
+        command = help::with_all_commands(command);
+        words.pop();
+    }
+
+    let matches = command.try_get_matches_from_mut(words)?;
     if let Some(role) = matches.subcommand_name().and_then(wire::Role::from_word) {
         let message = format!(
             "`{role}` must be the first argument of zg; it does not accept the global options"

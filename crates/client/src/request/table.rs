@@ -51,7 +51,7 @@ struct TableFlags {
     /// if it is two unsigned integers in rising order. Write \, for a comma in a value.
     #[arg(long, value_name = "NAME=VALUES", help_heading = TABLE)]
     param: Vec<Text>,
-    /// Run one chunk for each file that matches, e.g. 'clips/*.avi'; it gets only that {file}
+    /// Run one chunk for each {file} that matches, e.g. 'clips/*.avi'
     ///
     /// {file.dir}, {file.name} and {file.stem} are the directory, the name, and the name without
     /// its extension. With NAME=GLOB, the column has another name.

@@ -56,18 +56,18 @@ pub struct DevCommand {
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Write inputs to disk instead of mounting them
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     no_fuse: bool,
     /// Make workers download inputs instead of reading the storage nodes' directories
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     no_borrow: bool,
     /// Serve metrics from every process
     ///
     /// metrics.json in the cluster directory lists the addresses for Prometheus.
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     metrics: bool,
     /// Do not start the shared gateway, which imports the images of tasks
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     no_gateway: bool,
     /// Add a user account, to try the cluster without operator rights
     ///

@@ -21,7 +21,7 @@ pub struct Selection {
     pub results: ResultSelector,
     /// Use the files of this attempt of a chunk [default: the chunk's result, or else its last
     /// attempt]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", hide_short_help = true)]
     pub attempt: Option<u32>,
 }
 

@@ -30,7 +30,7 @@ pub struct PutCommand {
     exclude: Vec<String>,
     /// Follow symlinks in a directory and store their targets
     #[arg(long)]
-    follow: bool,
+    follow_symlinks: bool,
 }
 
 impl PutCommand {
@@ -43,12 +43,12 @@ impl PutCommand {
             pin,
             name,
             exclude,
-            follow,
+            follow_symlinks,
         } = self;
 
         refuse_url(&path, TO_READ)?;
         let name = name.unwrap_or_else(|| name_of(&path)).into_vec();
-        let links = if follow {
+        let links = if follow_symlinks {
             LinkRule::Follow
         } else {
             LinkRule::Keep

@@ -98,7 +98,7 @@ pub struct LogOptions {
     #[arg(long)]
     label: bool,
     /// Print the output of this attempt [default: the last one]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", hide_short_help = true)]
     attempt: Option<u32>,
 }
 

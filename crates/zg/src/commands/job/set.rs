@@ -21,8 +21,8 @@ pub struct SetCommand {
     /// Start before the jobs of all accounts; only for operators
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     urgent: Option<bool>,
-    /// Number of chunks that may run at the same time; 0 = no limit
-    #[arg(long, value_name = "N")]
+    /// Run at most N chunks at once; 0 = no limit
+    #[arg(short = 'j', long = "jobs", value_name = "N")]
     running_max: Option<u32>,
     /// Defer the start by a duration, e.g. 8h, or until a local time, e.g. 16:00; 0s = start now
     #[arg(long, value_name = "TIME")]
@@ -65,7 +65,7 @@ impl SetCommand {
 
         if changes.is_empty() {
             return Err(Failure::usage("nothing to change")
-                .hint("Use --priority, --urgent, --running-max, --begin, --time-limit or --mem"));
+                .hint("Use --priority, --urgent, --jobs, --begin, --time-limit or --mem"));
         }
         change(connection, &context.output, &job, &changes, "changed")
     }

@@ -33,7 +33,7 @@ pub struct SubmitCommand {
     agreement: AgreementOption,
     /// Store the job's files and print its definition, for --file or the REST API; submit nothing
     #[arg(long, conflicts_with_all = ["agreement", "resume", "dry_run", "wait", "follow", "get"])]
-    #[arg(help_heading = "Command and environment")]
+    #[arg(help_heading = attend::HEADING)]
     store_only: bool,
     #[command(flatten)]
     attendance: Attendance,

@@ -41,8 +41,8 @@ pub struct LimitCommand {
     #[arg(long, value_name = "N", value_parser = parser(LimitKind::Jobs))]
     jobs: Option<LimitChoice>,
     /// Longest time limit, e.g. 2d; new jobs without a time limit get this one
-    #[arg(long, value_name = "TIME", value_parser = parser(LimitKind::Time))]
-    time: Option<LimitChoice>,
+    #[arg(short, long, value_name = "TIME", value_parser = parser(LimitKind::Time))]
+    time_limit: Option<LimitChoice>,
     /// Size of its jobs and file records in the memory of the masters [default: 1GiB]
     #[arg(long, value_name = "SIZE", value_parser = parser(LimitKind::State))]
     state: Option<LimitChoice>,
@@ -60,13 +60,13 @@ impl LimitCommand {
             weight,
             stored,
             jobs,
-            time,
+            time_limit,
             state,
         } = self;
         let choices = LimitKind::ALL
             .iter()
             .copied()
-            .zip([cpus, gpus, weight, stored, jobs, time, state]);
+            .zip([cpus, gpus, weight, stored, jobs, time_limit, state]);
         let changes: Vec<QuotaChange> = choices
             .filter_map(|(kind, choice)| {
                 Some(QuotaChange::Limit {
