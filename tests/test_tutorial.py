@@ -1,4 +1,4 @@
-"""The commands of doc/tutorial.md and of the README print what the pages show."""
+"""The commands of doc/tutorial.md, doc/everyday.md and the README print what the pages show."""
 
 import csv
 import shutil
@@ -14,6 +14,34 @@ def test_the_tutorial_as_written(programs):
         reader.activate(make_venv(laptop.folder / "venv"))
         tutorial.copy_project(reader)
         tutorial.follow(reader)
+
+
+@pytest.mark.needs("script")
+def test_the_everyday_commands_in_a_terminal(programs):
+    with Machine("laptop", programs) as laptop:
+        reader = laptop.shell("ann", "ann", Person)
+        tutorial.copy_project(reader)
+        for step in tutorial.steps("everyday"):
+            step.run_in_terminal(reader)
+
+
+@pytest.mark.needs("script")
+def test_the_transcript_of_the_readme_in_a_terminal(programs):
+    with Machine("laptop", programs) as laptop:
+        reader = laptop.shell("ann", "ann", Person)
+        tutorial.copy_project(reader)
+
+        reader.ok("zg up")
+        for step in tutorial.readme_steps():
+            step.run_in_terminal(reader)
+
+        # Neither the progress bar nor the summary continues an incomplete line.
+        *printed, summary = tutorial.screen(reader, "zg run --array 1-3 -k -- printf x")
+        assert "".join(printed) == "xxx" and summary.startswith("zg: job 4 finished")
+
+        # A user of this machine can create no cgroups, and was told so by the first `zg up`.
+        assert "advice:" not in reader.succeeds("zg up").error
+        assert "advice:" in reader.ok("zg doctor")
 
 
 @pytest.mark.slow
@@ -41,17 +69,19 @@ def test_the_readme_from_a_laptop_that_reaches_only_ssh(programs):
 
         ann.ok(tutorial.readme_block("zg up"))
 
-        change_folder, run, sweep, table = tutorial.readme_block("zg table").splitlines()
+        change_folder, run = tutorial.readme_block("--get .").splitlines()
         ann.folder /= change_folder.removeprefix("cd ")
         local, files = ann.try_locally("python3 train.py")
         ann.ok(run, local.output)
         assert ann.files() == files
 
-        ann.ok(sweep)
+        # The transcript begins with a failure.
+        *sweep, table = (step.command for step in tutorial.readme_steps())
+        assert [ann.run(command).code for command in sweep] == [1, 0, 0]
         rows = list(csv.DictReader(ann.ok(table).splitlines()))
         losses = [float(row["loss"]) for row in rows]
-        assert len(rows) == 15 and losses == sorted(losses)
-        best = f"python3 train.py --lr {rows[0]['lr']} --seed {rows[0]['seed']}"
+        assert len(rows) == 6 and losses == sorted(losses)
+        best = f"python3 train.py data/{rows[0]['site']}.csv --lr {rows[0]['lr']}"
         ann.ok(best, f'{{"loss": {losses[0]}}}\n')
 
         program = tutorial.readme_block("Executor")

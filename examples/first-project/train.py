@@ -3,6 +3,8 @@
 import argparse
 import csv
 import json
+import os
+import sys
 
 from model import draw, fit
 
@@ -13,6 +15,9 @@ parser.add_argument("--seed", type=int, default=1)
 parser.add_argument("--out", default="line.json")
 parser.add_argument("--plot", help="also draw the points and the line into this SVG file")
 options = parser.parse_args()
+
+if not os.path.exists(options.data):
+    sys.exit(f"no such file: {options.data}")
 
 with open(options.data) as file:
     points = [(float(row["x"]), float(row["y"])) for row in csv.DictReader(file)]

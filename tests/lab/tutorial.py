@@ -6,10 +6,25 @@ people, the prompt has a name, as in `ann$ `.
 """
 
 import re
+import shlex
 import shutil
 from typing import NamedTuple
 
 from .software import REPOSITORY
+
+# The width of the terminal in which transcripts are captured.
+COLUMNS = 100
+
+# The values that differ between two runs in a terminal.
+VARYING = re.compile(
+    r"""
+      \d{4}-\d\d-\d\d\ [\d:]{8} | [\d.]+\ s\b | [\d.]+\ cpu-hours | \d+\ %
+    | ([\d.]+\ +)? [\d.]+\ [KMG]iB      # memory, after the seconds or the CPUs of a table's row
+    | \d+\ CPUs? | \d+\ variables | :\d{4,5}\b | /home/.*project
+    | (?<=^zg:\ chunk\ ) \d+\ \(.*?\)   # the chunk that fails first
+    """,
+    re.VERBOSE,
+)
 
 
 class Step(NamedTuple):
@@ -20,6 +35,20 @@ class Step(NamedTuple):
 
     def run(self, reader):
         self.expect(reader.run(f"exec 2>&1; {self.command}").output)
+
+    def run_in_terminal(self, reader):
+        """Compares what stays on the screen with the page. Chunks may end in any order."""
+        lines = screen(reader, self.command)
+        assert all(len(line) <= COLUMNS for line in lines), "\n".join(lines)
+
+        shown = without_varying(lines)
+        expected = without_varying(self.output.splitlines())
+        if self.command.startswith("zg run"):
+            shown.sort()
+            expected.sort()
+        assert shown == expected, "\n".join(
+            [f"$ {self.command}", *lines, "but the page shows:", self.output]
+        )
 
     def expect(self, printed):
         # On a busy machine, zg says why a job waits, and how far an upload is.
@@ -34,11 +63,34 @@ def plain(text):
     return "\n".join(" ".join(line.split()) for line in text.strip().splitlines())
 
 
+def screen(reader, command):
+    """Runs a command in a terminal, and returns the lines that stay on the screen."""
+    line = shlex.quote(f"stty cols {COLUMNS} rows 40; {command}")
+    printed = reader.run(f"TERM=xterm script --quiet --command {line} /dev/null").output
+
+    uncolored = re.sub(r"\x1b\[\d*m", "", printed)
+    lines = [line.split("\r\x1b[K")[-1] for line in uncolored.split("\r\n")]
+    # A busy machine adds the first kind of line, and a machine without cgroups the others.
+    situational = re.compile(r"job \d+ is waiting:|advice:|  next:")
+    return [line for line in lines if line and not situational.match(line)]
+
+
+def without_varying(lines):
+    return [plain(VARYING.sub("…", line)) for line in lines if line]
+
+
 def steps(name="tutorial"):
-    page = (REPOSITORY / f"doc/{name}.md").read_text()
+    return steps_of((REPOSITORY / f"doc/{name}.md").read_text())
+
+
+def readme_steps():
+    return steps_of((REPOSITORY / "README.md").read_text())
+
+
+def steps_of(page):
     for block in re.findall(r"^```console\n(.*?)^```", page, re.M | re.S):
         for step in re.split(r"^(?=\w*\$ )", block, flags=re.M)[1:]:
-            parts = re.match(r"(\w*)\$ (.*<<'END'\n(?:.*\n)*?END|.*)\n((?s:.*))", step)
+            parts = re.match(r"(\w*)\$ (.*<<'END'\n(?:.*\n)*?END|(?:.*\\\n)*.*)\n((?s:.*))", step)
             yield Step(*parts.groups())
 
 

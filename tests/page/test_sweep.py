@@ -129,8 +129,11 @@ def test_each_job_of_the_readme_is_submitted_again_unchanged(site, person):
     ann = site.ann
     shutil.copytree(REPOSITORY / "examples/first-project", ann.folder, dirs_exist_ok=True)
     ann.give(ann.folder)
-    lines = [line for line in tutorial.readme_block("zg table").splitlines() if "zg run" in line]
-    lines += [
+    sweep, fix, *_ = tutorial.readme_steps()
+    ann.ok(fix.command)
+    lines = [
+        tutorial.readme_block("--get .").splitlines()[-1],
+        sweep.command,
         r"""zg run --env $'TEXT=one\nB=two\\n ' -- printenv TEXT""",
         r"""zg run -- printf '[%s]' '' ' ' $'a\nb' "'" """,
         "zg run --each-file 'data/*.csv' --mem 300M --time-limit 90s --shell 'wc {file} | cat'",
